@@ -4,6 +4,7 @@ use super::fallback::FallbackOwners;
 use super::{
     AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
 };
+use crate::placed_key::{OnRing, PlacedKey};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -191,6 +192,19 @@ impl ClusterView {
         self.write_only.is_some()
     }
 
+    /// Whether this view lets a node execute.
+    #[must_use]
+    pub fn executes(&self, node: NodeId) -> bool {
+        self.roster.index_of(node).is_some_and(|index| self.roster.executes(index))
+    }
+
+    /// Looks a key up in the ring, so that further questions to this view need not.
+    #[inline]
+    #[must_use]
+    pub fn place(&self, hash: KeyHash) -> PlacedKey {
+        PlacedKey::new(hash, &self.read)
+    }
+
     /// The primary of a key: the first of its owners that executes.
     ///
     /// `None` while the key is handed over. Also `None` while all its live owners catch up: their
@@ -198,9 +212,9 @@ impl ClusterView {
     #[expect(clippy::inline_always, reason = "every request of a cluster looks it up")]
     #[inline(always)]
     #[must_use]
-    pub fn primary(&self, hash: KeyHash) -> Option<NodeId> {
-        let owners = self.read_owners(hash);
-        if self.phase == RingPhase::HandOver && self.changes_owners(hash, owners) {
+    pub fn primary(&self, key: impl OnRing) -> Option<NodeId> {
+        let owners = self.read_owners(key);
+        if self.phase == RingPhase::HandOver && self.changes_owners(key.hash(), owners) {
             return None;
         }
         owners.iter().find(|&owner| self.roster.executes(owner)).map(|owner| self.node(owner))
@@ -221,16 +235,16 @@ impl ClusterView {
     /// Whether a write of a key must reach all nodes that it is sent to, because some nodes may
     /// still read from the old owners.
     #[must_use]
-    pub fn needs_all(&self, hash: KeyHash) -> bool {
-        self.phase == RingPhase::Commit && self.changes_owners(hash, self.read_owners(hash))
+    pub fn needs_all(&self, key: impl OnRing) -> bool {
+        self.phase == RingPhase::Commit && self.changes_owners(key.hash(), self.read_owners(key))
     }
 
     /// Whether a node gets the writes of a key, as a present, future or former owner, or because it returns.
     #[must_use]
-    pub fn receives_writes(&self, hash: KeyHash, node: NodeId) -> bool {
-        let (owners, write_only) = self.owners_for_write(hash);
+    pub fn receives_writes(&self, key: impl OnRing, node: NodeId) -> bool {
+        let (owners, write_only) = self.owners_for_write(key);
         owners.iter().chain(write_only).any(|owner| self.node(owner) == node)
-            || self.receives_slot_writes(self.slot(hash), node)
+            || self.receives_slot_writes(self.slot(key.hash()), node)
     }
 
     /// Whether a node gets the writes of a slot, as a present, future or former owner, or because it returns.
@@ -258,9 +272,9 @@ impl ClusterView {
     /// Whether a node may answer reads of a key. Former owners may too while they still get every
     /// write.
     #[must_use]
-    pub fn may_answer_reads(&self, hash: KeyHash, node: NodeId) -> bool {
+    pub fn may_answer_reads(&self, key: impl OnRing, node: NodeId) -> bool {
         let has_node = |owners: Owners| owners.iter().any(|owner| self.node(owner) == node);
-        let (owners, write_only) = self.owners_for_write(hash);
+        let (owners, write_only) = self.owners_for_write(key);
         has_node(owners) || self.phase == RingPhase::Commit && has_node(write_only)
     }
 
@@ -268,17 +282,17 @@ impl ClusterView {
     /// or because none of its owners does.
     #[inline]
     #[must_use]
-    pub fn steady_owners(&self, hash: KeyHash) -> Option<Owners> {
-        let owners = self.read.owners(hash);
-        let is_moving = self.phase.moves_primaries() && self.changes_owners(hash, owners);
+    pub fn steady_owners(&self, key: impl OnRing) -> Option<Owners> {
+        let owners = key.owners_in(&self.read);
+        let is_moving = self.phase.moves_primaries() && self.changes_owners(key.hash(), owners);
         (!is_moving && owners.iter().any(|owner| self.roster.executes(owner))).then_some(owners)
     }
 
     /// The executing owners of a key that are in the zone of `me`, unless its primary is there too.
-    pub fn replicas_in_zone(&self, hash: KeyHash, me: NodeId) -> impl Iterator<Item = NodeId> {
+    pub fn replicas_in_zone(&self, key: impl OnRing, me: NodeId) -> impl Iterator<Item = NodeId> {
         let zone = self.roster.index_of(me).map(|me| self.roster.zone(me));
         let is_in_zone = move |&owner: &u16| Some(self.roster.zone(owner)) == zone;
-        let mut owners = self.read_owners(hash).iter().filter(|&it| self.roster.executes(it));
+        let mut owners = self.read_owners(key).iter().filter(|&it| self.roster.executes(it));
         let is_primary_far = owners.next().is_some_and(|primary| !is_in_zone(&primary));
         let near = owners.filter(move |owner| is_primary_far && is_in_zone(owner));
         near.map(|owner| self.node(owner)).filter(move |&node| node != me)
@@ -287,8 +301,8 @@ impl ClusterView {
     /// Whether all owners of a key are down. No node may answer for the key until an owner is back
     /// or the slot has new owners.
     #[must_use]
-    pub fn are_all_owners_down(&self, hash: KeyHash) -> bool {
-        self.read_owners(hash).iter().all(|owner| self.roster.is_down(owner))
+    pub fn are_all_owners_down(&self, key: impl OnRing) -> bool {
+        self.read_owners(key).iter().all(|owner| self.roster.is_down(owner))
     }
 
     /// The hash of a key, equal for both rings.
@@ -380,8 +394,8 @@ impl ClusterView {
     /// The nodes that answer reads of a key.
     #[inline]
     #[must_use]
-    pub fn read_owners(&self, hash: KeyHash) -> Owners {
-        self.fallback.effective_owners(self.read.owners(hash))
+    pub fn read_owners(&self, key: impl OnRing) -> Owners {
+        self.fallback.effective_owners(key.owners_in(&self.read))
     }
 
     /// The nodes that a write of a key is sent to: the owners that serve the key, and the
@@ -389,9 +403,9 @@ impl ClusterView {
     /// Both are equal while nothing changes, unless fallback owners serve the key.
     #[inline]
     #[must_use]
-    pub fn owners_for_write(&self, hash: KeyHash) -> (Owners, Owners) {
-        let owners = self.read.owners(hash);
-        let write_only = self.write_only.as_ref().map_or(owners, |write| write.owners(hash));
+    pub fn owners_for_write(&self, key: impl OnRing) -> (Owners, Owners) {
+        let owners = key.owners_in(&self.read);
+        let write_only = self.write_only.as_ref().map_or(owners, |write| write.owners(key.hash()));
         (self.fallback.effective_owners(owners), write_only)
     }
 
@@ -404,14 +418,14 @@ impl ClusterView {
     /// The nodes that may become the primary of a key if `me` is down. A primary lease needs the
     /// consent of all of them.
     #[must_use]
-    pub fn successors(&self, hash: KeyHash, me: NodeId) -> Vec<NodeId> {
+    pub fn successors(&self, key: impl OnRing, me: NodeId) -> Vec<NodeId> {
         let executes = |&owner: &u16| self.roster.executes(owner) && self.node(owner) != me;
-        let (owners, write_only) = self.owners_for_write(hash);
+        let (owners, write_only) = self.owners_for_write(key);
         // While some nodes follow the previous phase, the former owners may also take over.
-        let former = write_only.iter().filter(|_| self.needs_all(hash));
+        let former = write_only.iter().filter(|_| self.needs_all(key));
         let executing = owners.iter().chain(former).filter(executes);
         let mut successors: Vec<NodeId> = executing.map(|owner| self.node(owner)).collect();
-        let is_last = !self.read.owners(hash).iter().any(|owner| executes(&owner));
+        let is_last = !key.owners_in(&self.read).iter().any(|owner| executes(&owner));
         if is_last {
             successors.extend(self.fallback.primary_without(me));
         }

@@ -1,83 +1,81 @@
-//! A running cache node: its clients, its peers and its store.
+//! Wires the parts of a node together, and runs them on threads.
 //!
 //! [`Running`] starts one from a [`ServerConfig`]. To embed a node in a program, use `LocalNode` of
-//! the crate `ringcached` instead. `docs/architecture.md` follows a request through the modules.
+//! the crate `ringcached` instead. This crate owns the threads and their sockets, the warm file, and
+//! the statistics, which read every part.
+//!
+//! It must not decide where a request goes, which copies a write needs, or when the ring changes.
+//! `docs/architecture.md` shows the crates that do.
 
-mod authority;
-mod clock;
-mod command;
-mod control;
-mod flushes;
+mod commands;
 mod forecast;
-mod forward;
-mod heartbeats;
 mod local_reads;
-mod mirrors;
-mod namespaces;
-mod observe;
-mod peer_server;
-mod peers;
-mod rate_limit;
 mod relay;
-mod remotes;
-mod replication;
-mod router;
-mod rpc;
 mod server;
-mod session;
 mod settings;
-mod shared;
-mod shared_view;
+mod shutdown;
 mod statistics;
 #[cfg(test)]
-mod test_nodes;
-#[cfg(test)]
 mod tests;
-mod users;
+mod threads;
 mod warm;
+mod wiring;
 
-pub use crate::control::config::ClusterConfig;
-pub use crate::control::stop_risk::StopRisk;
 pub use crate::local_reads::LocalReads;
-pub use crate::observe::log::{Log, LogFormat};
-pub use crate::peers::copies::BULK_TURN_ROOM_BYTES;
-pub use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
-pub use crate::peers::transfers::Transfers;
-pub use crate::rate_limit::RequestsPerS;
 pub use crate::relay::Relay;
-pub use crate::remotes::config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemotesConfig};
+pub use crate::server::GRACE;
+pub use crate::server::ListenAt;
+pub use crate::server::ListenerTls;
+pub use crate::server::PrefixAddress;
+pub use crate::server::PrefixListener;
+pub use crate::server::Running;
+pub use crate::server::ServerConfig;
+pub use crate::server::Serving;
+pub use crate::server::StartError;
+pub use crate::server::TakenPort;
 pub use crate::server::bind::PORTS_TRIED;
+pub use crate::server::cluster_config::ClusterConfig;
 pub use crate::server::hand_over::RunningHandOver;
-pub use crate::server::panel::{NodeStatus, NotReady};
-pub use crate::server::{
-    GRACE, ListenAt, ListenerTls, PrefixAddress, PrefixListener, Running, ServerConfig, Serving,
-    StartError, TakenPort,
-};
-pub use crate::session::CREDENTIALS_BYTES_MAX;
-pub use crate::settings::cluster_options::ClusterOptions;
-pub use crate::settings::discovery::DiscoveryScope;
-pub use crate::settings::transfer_limit::TransferLimit;
-pub use crate::settings::write_ack::WriteAck;
-pub use crate::settings::{Binding, MEMORY_BYTES_MAX, Settings, VERSION, random_id};
-pub use crate::users::{
-    CommandGroup, CommandGroups, DEFAULT_USER, KeyPrefixes, Password, Rights, User, Users,
-    hash_password,
-};
+pub use crate::server::panel::NodeStatus;
+pub use crate::server::panel::NotReady;
+pub use crate::settings::Settings;
+pub use crate::settings::random_id;
 pub use crate::warm::WarmFile;
+pub use ringcached_access::CommandGroup;
+pub use ringcached_access::CommandGroups;
+pub use ringcached_access::DEFAULT_USER;
+pub use ringcached_access::KeyPrefixes;
+pub use ringcached_access::Password;
+pub use ringcached_access::RequestsPerS;
+pub use ringcached_access::Rights;
+pub use ringcached_access::User;
+pub use ringcached_access::Users;
+pub use ringcached_access::hash_password;
+pub use ringcached_control::ClusterOptions;
+pub use ringcached_control::DiscoveryScope;
+pub use ringcached_control::DrainHandle;
+pub use ringcached_control::DrainOutcome;
+pub use ringcached_control::HandOverScope;
+pub use ringcached_control::StopRisk;
+pub use ringcached_frontend::Binding;
+pub use ringcached_frontend::CREDENTIALS_BYTES_MAX;
+pub use ringcached_frontend::MEMORY_BYTES_MAX;
+pub use ringcached_frontend::VERSION;
+pub use ringcached_remotes::InvalidateOn;
+pub use ringcached_remotes::QUEUE_BYTES;
+pub use ringcached_remotes::Remote;
+pub use ringcached_remotes::RemoteKind;
+pub use ringcached_remotes::RemotesConfig;
+pub use ringcached_replication::BULK_TURN_ROOM_BYTES;
+pub use ringcached_replication::TransferLimit;
+pub use ringcached_replication::Transfers;
+pub use ringcached_replication::WriteAck;
+pub use ringcached_telemetry::Log;
+pub use ringcached_telemetry::LogFormat;
 
-/// The parts of a node that the simulation and the benchmarks drive without sockets or threads.
+/// What the simulation and the benchmarks need to drive a node without sockets or threads.
 #[doc(hidden)]
 pub mod testing {
-    pub use crate::control::controller::coordinator::PHASE_WAIT_LOG_MS;
-    pub use crate::control::controller::ring_follower::HAND_OVER_MS;
-    pub use crate::control::controller::{ControlEffect, Controller, ControllerConfig, Transmit};
-    pub use crate::observe::counters::Sums;
-    pub use crate::peers::copies::BATCH_BYTES_HIGH;
     pub use crate::relay::reporter::OutboxReporter;
-    pub use crate::remotes::{Invalidation, Remotes};
-    pub use crate::replication::transfer::SlotTransfer;
-    pub use crate::rpc::reply_memory::REPLY_BYTES_HIGH;
-    pub use crate::session::Session;
-    pub use crate::shared::Shared;
-    pub use crate::shared_view::SharedView;
+    pub use crate::wiring::{NodeHost, NodeParts};
 }

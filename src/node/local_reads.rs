@@ -1,34 +1,40 @@
 //! Reads the items of a node from other threads of its process, without a connection.
 
-use crate::authority::{Authority, Primary};
-use crate::observe::namespace_counters::Counted;
-use crate::shared::Shared;
-use crate::shared_view::ViewReader;
 use bytes::Bytes;
-use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::{
-    Get, HashedKey, Key, RecacheState, RecacheTerms, Timestamp, reads_only,
-};
-use ringcached_ring::KeyHash;
-use ringcached_store::{ReadMode, StoredItem};
+use ringcached_protocol::item::{Get, HashedKey, Key, RecacheState, RecacheTerms, reads_only};
+use ringcached_replication::{Authority, Namespaces, Primary, ReplicationParts, SharedView};
+use ringcached_store::{ReadMode, Store, StoredItem};
+use ringcached_telemetry::{Clock, Counted, RequestStats, Threads};
 use std::ops::ControlFlow;
 use std::sync::atomic::{Ordering, fence};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Weak};
 
 /// Reads items in the memory of a node of this process, while the node is the primary of their keys.
 ///
-/// A read takes no system call. Only a change of the cluster view makes concurrent reads wait for
-/// each other, for a moment.
+/// A read takes no system call, and no lock but that of its item.
 #[derive(Debug)]
 pub struct LocalReads {
     /// The node may stop before its readers are dropped.
-    shared: Weak<Shared>,
-    view: RwLock<ViewReader>,
+    store: Weak<Store>,
+    view: SharedView,
+    authority: Arc<Authority>,
+    clock: Arc<Clock>,
+    stats: Arc<RequestStats>,
+    namespaces: Arc<Namespaces>,
+    threads: Threads,
 }
 
 impl LocalReads {
-    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::downgrade(shared), view: RwLock::new(shared.view.reader()) }
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
+        Self {
+            store: Arc::downgrade(&parts.store),
+            view: parts.view.clone(),
+            authority: Arc::clone(&parts.authority),
+            clock: Arc::clone(&parts.clock),
+            stats: Arc::clone(&parts.telemetry.stats),
+            namespaces: Arc::clone(&parts.namespaces),
+            threads: parts.threads,
+        }
     }
 
     /// Breaks with the value of an item, or with none if there is no item. Continues if the read has
@@ -38,27 +44,25 @@ impl LocalReads {
     /// The node is the primary before and after it looks at the item, by one and the same view. So
     /// no other node can have executed a write in between.
     pub fn get(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
-        let shared = self.shared.upgrade();
-        let reader = self.reader();
-        let (Some(shared), Some(view)) = (shared, reader.view_if_current()) else {
-            return ControlFlow::Continue(());
-        };
+        let Some(store) = self.store.upgrade() else { return ControlFlow::Continue(()) };
+        let view = self.view.load();
         let key = HashedKey { key, hash: view.hash(key.bytes()) };
-        let now = shared.now();
-        if !is_primary(&shared, view, key.hash, now) {
+        let placed = &view.place(key.hash);
+        let is_primary = |now| self.authority.primary(&view, placed, || now) == Primary::Me;
+        let now = self.clock.now();
+        if !is_primary(now) {
             return ControlFlow::Continue(());
         }
         let recache = Some(RecacheTerms { recache_s, ..RecacheTerms::default() });
         let get = Get { recache, ..Get::default() };
-        let found = shared.store.read(key, now, ReadMode::Counted, |found| {
+        let found = store.read(key, now, ReadMode::Counted, |found| {
             let meta = found.meta();
             let is_fresh = meta.recache == RecacheState::default();
             (is_fresh && reads_only(&get, Some(&meta), now)).then(|| value(found))
         });
         // The processor may not load the item after the checks that follow.
         fence(Ordering::Acquire);
-        if reader.view_if_current().is_none()
-            || !is_primary(&shared, view, key.hash, shared.now())
+        if !Arc::ptr_eq(&view, &self.view.load()) || !is_primary( self.clock.now())
             || found == Some(None)
             // A miss becomes a request for the right to recache, which counts it.
             || recache_s.is_some() && found.is_none()
@@ -66,36 +70,19 @@ impl LocalReads {
             return ControlFlow::Continue(());
         }
         let found = found.flatten();
-        let counters = &shared.local_reads;
+        let counters = &self.stats.local_reads;
         let outcome = if found.is_some() { &counters.get_hits } else { &counters.get_misses };
         counters.cmd_get.add_from_any_thread(1);
         outcome.add_from_any_thread(1);
-        shared.namespaces.count_local_read(key.bytes(), Counted::read(found.is_some()));
-        if shared.key_sample.includes(key.hash) {
-            // The control thread has no clients, so no worker waits for its list.
-            let sample = shared.key_sample.of_worker(shared.control_worker());
+        self.namespaces.count_local_read(key.bytes(), Counted::read(found.is_some()));
+        if self.stats.key_sample.includes(key.hash) {
+            // The program's threads have no lists of their own, so keys are spread over all.
+            let sample =
+                self.stats.key_sample.of_worker((key.hash.0 >> 32) as usize % self.threads.count());
             sample.add_read(key, found.as_ref().map(Bytes::len), now);
         }
         ControlFlow::Break(found)
     }
-
-    /// A reader with the current view.
-    fn reader(&self) -> RwLockReadGuard<'_, ViewReader> {
-        let reader = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        if reader.view_if_current().is_some() {
-            return reader;
-        }
-        drop(reader);
-        self.view.write().unwrap_or_else(PoisonError::into_inner).view();
-        self.view.read().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Whether this node is the primary of a key, and may answer for it alone.
-fn is_primary(shared: &Shared, view: &ClusterView, hash: KeyHash, now: Timestamp) -> bool {
-    shared
-        .joinable_cluster()
-        .is_none_or(|cluster| Authority::new(cluster, view).primary(hash, || now) == Primary::Me)
 }
 
 /// The value of an item. A large one is not copied.
@@ -111,10 +98,11 @@ fn value(found: &StoredItem<'_>) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared_view::SharedView;
-    use crate::test_nodes::{START_MS, node_of};
-    use ringcached_protocol::item::{Expiry, Op, StoreMode, StoreOp};
+    use ringcached_cluster::ClusterView;
+    use ringcached_protocol::item::{Expiry, Op, StoreMode, StoreOp, Timestamp};
+    use ringcached_replication::testing::{START_MS, parts_with_clock};
     use ringcached_ring::{Layout, Node, NodeId, Ring};
+    use std::sync::OnceLock;
     use std::sync::atomic::AtomicU64;
     use std::time::Duration;
 
@@ -128,33 +116,36 @@ mod tests {
     }
 
     /// A node in a cluster of two, with a key of which it is the primary, and one of the other node.
-    fn node_with_keys() -> (Arc<Shared>, [String; 2]) {
-        let shared = node_of(&[ME, OTHER], &Arc::new(AtomicU64::new(START_MS)));
-        let mut reader = shared.view.reader();
+    fn node_with_keys() -> (Arc<ReplicationParts>, [String; 2]) {
+        node_with_clock(Clock::new(|| Timestamp::from_unix_ms(START_MS)))
+    }
+
+    fn node_with_clock(clock: Clock) -> (Arc<ReplicationParts>, [String; 2]) {
+        let parts = parts_with_clock(&[ME, OTHER], clock);
+        let mut reader = parts.view.reader();
         let view = reader.view();
         let keys = [ME, OTHER].map(|node| {
             let mut keys = (0..1000).map(|number| format!("key-{number}"));
             keys.find(|key| view.primary(view.hash(key.as_bytes())) == Some(node)).unwrap()
         });
         for key in &keys {
-            write(&shared, key, Expiry::Never);
+            write(&parts, key, Expiry::Never);
         }
-        (shared, keys)
+        (parts, keys)
     }
 
-    fn write(shared: &Shared, key: &str, expiry: Expiry) {
+    fn write(parts: &ReplicationParts, key: &str, expiry: Expiry) {
         let set = StoreOp::new(StoreMode::Set, b"v", expiry);
         let key = Key::new(key.as_bytes()).unwrap();
-        let key = HashedKey { key, hash: shared.view.reader().view().hash(key.bytes()) };
-        shared.store.apply(key, shared.now(), &Op::Store(set), |_, _| ());
+        let key = HashedKey { key, hash: parts.view.reader().view().hash(key.bytes()) };
+        parts.store.apply(key, parts.clock.now(), &Op::Store(set), |_, _| ());
     }
 
     /// Gives the node leases from all others for this long.
-    fn lease(shared: &Shared, term: Duration) {
-        let cluster = &shared.cluster;
-        cluster.leases.set_term(Duration::from_secs(4));
-        cluster.leases.set_required(shared.view.reader().view(), ME, shared.now());
-        cluster.leases.set(OTHER, shared.now() + term);
+    fn lease(parts: &ReplicationParts, term: Duration) {
+        parts.authority.leases().set_term(Duration::from_secs(4));
+        parts.authority.leases().set_required(parts.view.reader().view(), ME, parts.clock.now());
+        parts.authority.leases().set(OTHER, parts.clock.now() + term);
     }
 
     fn get(reads: &LocalReads, key: &str) -> ControlFlow<Option<Bytes>> {
@@ -166,32 +157,32 @@ mod tests {
 
     #[test]
     fn only_the_primary_reads_in_place() {
-        let (shared, [own, others]) = node_with_keys();
-        let reads = LocalReads::new(&shared);
-        lease(&shared, Duration::from_secs(60));
+        let (parts, [own, others]) = node_with_keys();
+        let reads = LocalReads::new(&parts);
+        lease(&parts, Duration::from_secs(60));
         assert_eq!(get(&reads, &own), VALUE);
         assert_eq!(get(&reads, &others), REQUEST, "the other node may have a newer value");
-        let sums = shared.sums();
+        let sums = parts.telemetry.stats.sums();
         assert_eq!((sums.cmd_get, sums.get_hits, sums.get_misses), (1, 1, 0));
-        shared.view.publish(view_of(&[OTHER]));
+        parts.view.publish(view_of(&[OTHER]));
         assert_eq!(get(&reads, &own), REQUEST, "the ring has changed");
-        shared.view.publish(view_of(&[ME]));
+        parts.view.publish(view_of(&[ME]));
         assert_eq!(get(&reads, &others), VALUE);
-        drop(shared);
+        drop(parts);
         assert_eq!(get(&reads, &own), REQUEST, "the node has ended");
     }
 
     #[test]
     fn a_node_without_a_lease_does_not_read_in_place() {
-        let (shared, [own, _]) = node_with_keys();
-        let reads = LocalReads::new(&shared);
+        let (parts, [own, _]) = node_with_keys();
+        let reads = LocalReads::new(&parts);
         assert_eq!(get(&reads, &own), REQUEST, "no lease was granted yet");
-        lease(&shared, Duration::from_secs(60));
+        lease(&parts, Duration::from_secs(60));
         assert_eq!(get(&reads, &own), VALUE);
-        lease(&shared, Duration::ZERO);
+        lease(&parts, Duration::ZERO);
         assert_eq!(get(&reads, &own), REQUEST, "the lease has ended");
-        lease(&shared, Duration::from_secs(60));
-        shared.cluster.step_down();
+        lease(&parts, Duration::from_secs(60));
+        parts.authority.step_down();
         assert_eq!(get(&reads, &own), REQUEST, "the node leaves");
     }
 
@@ -207,14 +198,19 @@ mod tests {
             Duration::ZERO
         };
         for change in [lease_ends, owner_changes] {
-            let (mut shared, [own, _]) = node_with_keys();
-            let start = shared.now();
+            let start = Timestamp::from_unix_ms(START_MS);
             let calls = AtomicU64::new(0);
-            let view = shared.view.clone();
-            let clock = move || start + change(calls.fetch_add(1, Ordering::Relaxed), &view);
-            Arc::get_mut(&mut shared).unwrap().ticks = Box::new(clock);
-            lease(&shared, Duration::from_secs(60));
-            let reads = LocalReads::new(&shared);
+            let view = Arc::new(OnceLock::new());
+            let once_set = Arc::clone(&view);
+            let clock = move || {
+                once_set.get().map_or(start, |view| {
+                    start + change(calls.fetch_add(1, Ordering::Relaxed), view)
+                })
+            };
+            let (parts, [own, _]) = node_with_clock(Clock::new(clock));
+            view.set(parts.view.clone()).unwrap();
+            lease(&parts, Duration::from_secs(60));
+            let reads = LocalReads::new(&parts);
             assert_eq!(get(&reads, &own), VALUE);
             assert_eq!(get(&reads, &own), REQUEST);
         }
@@ -222,10 +218,10 @@ mod tests {
 
     #[test]
     fn an_item_to_renew_is_left_to_a_request() {
-        let (shared, [own, _]) = node_with_keys();
-        let reads = LocalReads::new(&shared);
-        lease(&shared, Duration::from_secs(60));
-        write(&shared, &own, Expiry::from_client(10, shared.now()));
+        let (parts, [own, _]) = node_with_keys();
+        let reads = LocalReads::new(&parts);
+        lease(&parts, Duration::from_secs(60));
+        write(&parts, &own, Expiry::from_client(10, parts.clock.now()));
         let get = |recache_s| reads.get(Key::new(own.as_bytes()).unwrap(), Some(recache_s));
         assert_eq!((get(5), get(20)), (VALUE, REQUEST));
     }

@@ -29,11 +29,6 @@ const SIDE_EFFECTS: [(&str, &str); 9] = [
     ("a mutable global", "static"),
 ];
 
-/// The modules of `ringcached-node`, lowest first. Each may use only those before it.
-const NODE_LAYERS: &str = "clock heartbeats rate_limit users settings observe namespaces shared_view peers \
-    mirrors remotes authority shared flushes rpc local_reads statistics router command forward session replication peer_server \
-    control relay forecast warm server";
-
 #[test]
 fn pure_crates_have_no_side_effects() {
     let files = PURE_CRATES.iter().flat_map(|(name, _)| sources(&format!("src/{name}")));
@@ -69,37 +64,6 @@ fn pure_crates_depend_only_on_pure_crates() {
             assert!(is_pure, "{name} depends on {dependency}");
         }
     }
-}
-
-#[test]
-fn modules_of_the_node_use_only_lower_ones() {
-    for source in sources("src/node").into_iter().filter(Source::is_product) {
-        let module = source.path.split(['/', '.']).nth(2).unwrap().to_owned();
-        if !["lib", "test_nodes"].contains(&module.as_str()) {
-            assert!(layer(&module).is_some(), "add `{module}` to NODE_LAYERS");
-            let climb =
-                "super::".repeat(source.path.trim_end_matches("/mod.rs").split('/').count() - 2);
-            assert_no_findings([source], |line| {
-                upward_use(&module, &line.replace(&climb, "crate::"))
-            });
-        }
-    }
-    assert_eq!(upward_use("router", "use crate::peers::Peer; // crate::session"), None);
-    for line in ["use crate::session::Session;", "use crate::Running;", "use crate::{a, b};"] {
-        assert!(upward_use("router", line).is_some(), "{line}");
-    }
-}
-
-fn layer(module: &str) -> Option<usize> {
-    NODE_LAYERS.split_whitespace().position(|name| name == module)
-}
-
-fn upward_use(module: &str, line: &str) -> Option<String> {
-    code(line).split("crate::").skip(1).find_map(|path| {
-        let used = path.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
-        let is_lower = layer(used).is_some_and(|used| Some(used) <= layer(module));
-        (!is_lower).then(|| format!("`{used}` is not a module below `{module}`"))
-    })
 }
 
 #[test]

@@ -10,15 +10,17 @@ use ringcached_cluster::{
     Seeds,
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
+use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
+use ringcached_frontend::Session;
 use ringcached_gossip::GossipConfig;
 use ringcached_links::Link;
-use ringcached_node::testing::{
-    ControlEffect, Controller, ControllerConfig, Session, Shared, SharedView, SlotTransfer,
-};
+use ringcached_node::testing::{NodeHost, NodeParts};
 use ringcached_node::{Settings, WriteAck};
 use ringcached_protocol::item::Version;
+use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
+use ringcached_telemetry::Clock;
 use ringcached_wire::Frames;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -51,7 +53,7 @@ impl Cluster {
     pub(crate) fn form() -> Self {
         let elapsed_ms = Arc::default();
         let nodes: Vec<Node> = (0..NODES).map(|number| Node::new(number, &elapsed_ms)).collect();
-        let session = Session::new(&nodes[0].shared, WORKER);
+        let session = nodes[0].wiring.session(WORKER);
         let mut cluster = Self { nodes, streams: Vec::new(), session, out: Output::default() };
         for one in 0..NODES {
             cluster.announce(&info(one));
@@ -75,8 +77,8 @@ impl Cluster {
     }
 
     /// The node that the client is connected to.
-    pub(crate) fn entry(&self) -> &Shared {
-        &self.nodes[0].shared
+    pub(crate) fn entry(&self) -> &ReplicationParts {
+        &self.nodes[0].parts
     }
 
     /// The place of the entry node among the owners of a key. The primary comes first.
@@ -115,7 +117,7 @@ impl Cluster {
         };
         for node in self.nodes.iter_mut().filter(|node| node.controller.info().node != info.node) {
             for event in [MemberEvent::Alive(alive), MemberEvent::NodeInfo(info.clone())] {
-                node.controller.handle_event(&event, node.shared.now()).unwrap();
+                node.controller.handle_event(&event, node.parts.clock.now()).unwrap();
             }
         }
     }
@@ -168,7 +170,7 @@ impl Stream {
         bytes.clear();
         self.sending_end.send_deferred(|outbox| *outbox = bytes).unwrap();
 
-        let now = node.shared.now();
+        let now = node.parts.clock.now();
         let mut messages = 0;
         while let Some(frame) = self.frames.next_frame().unwrap() {
             let is_valid =
@@ -183,7 +185,8 @@ impl Stream {
 }
 
 struct Node {
-    shared: Arc<Shared>,
+    wiring: NodeParts,
+    parts: Arc<ReplicationParts>,
     controller: Controller,
     transfer: SlotTransfer,
 }
@@ -205,13 +208,21 @@ impl Node {
         let view = SharedView::new(ClusterView::settled(&ring));
         let elapsed_ms = Arc::clone(elapsed_ms);
         let now = move || START.after_ms(elapsed_ms.load(Ordering::Relaxed));
-        let mut shared =
-            Shared::new(Store::new(&config, START), view, settings, Box::new(now.clone()));
         let wall_clock = now.clone();
-        shared.wall_ms = Box::new(move || wall_clock().unix_ms());
-        shared.elapsed = Box::new(move || now().since(START));
-        let shared = Arc::new(shared.in_cluster(info.node, WriteAck::default()));
-
+        let clock = Clock::new(now.clone())
+            .with_wall_ms(move || wall_clock().unix_ms())
+            .with_elapsed(move || now().since(START));
+        let store = Store::new(&config, START);
+        store.keep_tombstones();
+        let wiring = NodeParts::new(
+            info.node,
+            settings,
+            store,
+            view,
+            clock,
+            &NodeHost::in_cluster(WriteAck::default()),
+        );
+        let parts = Arc::clone(&wiring.replication);
         let gossip = GossipConfig::lan();
         let config = ControllerConfig {
             layout,
@@ -225,9 +236,16 @@ impl Node {
             bootstrap_wait_most_met: Duration::ZERO,
             rediscovery_period: gossip.search_alone_period,
             detection_time: gossip.detection_time(),
+            discovery: DiscoveryScope::default(),
+            min_nodes_for_writes: 0,
         };
-        let controller = Controller::new(config, info, &shared, WORKER);
-        Self { controller, transfer: SlotTransfer::new(&shared, None), shared }
+        let controller = wiring.controller(config, info, None, WORKER);
+        Self {
+            controller,
+            transfer: SlotTransfer::new(&parts, &wiring.worker(parts.threads.transfer()), None),
+            wiring,
+            parts,
+        }
     }
 
     fn link_to(&mut self, peer: usize, lane: u16) -> Arc<Link> {
@@ -239,7 +257,7 @@ impl Node {
 
     /// Does the background work that is due, and returns what the node wants to gossip.
     fn tick(&mut self) -> Vec<NodeInfo> {
-        let now = self.shared.now();
+        let now = self.parts.clock.now();
         self.controller.handle_tick(now).unwrap();
         self.transfer.step(now, Waker::noop());
         while let Some(rings) = self.controller.poll_ring_build() {
@@ -257,7 +275,7 @@ impl Node {
 
     fn transmit(&mut self) {
         while let Some(transmit) = self.controller.poll_transmit() {
-            transmit.send(&self.shared);
+            transmit.send(&self.parts.peers);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::callgrind::{case, counted};
 use ringcached_cluster::ClusterView;
-use ringcached_node::testing::SharedView;
 use ringcached_random::Random;
+use ringcached_replication::SharedView;
 use ringcached_ring::{Batch, Layout, Node, NodeId, Ring};
 use std::hint::black_box;
 

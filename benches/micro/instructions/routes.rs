@@ -3,7 +3,7 @@
 use crate::callgrind::case;
 use crate::cluster::Cluster;
 use crate::workload::{get, name, set};
-use ringcached_node::testing::Sums;
+use ringcached_telemetry::Sums;
 
 /// Each request has a key of its own, because a key that is read repeatedly gets a mirror.
 const REQUESTS: usize = 1000;
@@ -88,13 +88,13 @@ fn count(route: &Route, cluster: &mut Cluster, names: impl Iterator<Item = Vec<u
             cluster.request(request, route.reply_end);
         }
     }
-    cluster.entry().reset_counts();
+    cluster.entry().telemetry.stats.reset_counts();
     case(route.name, REQUESTS, || {
         for request in &requests {
             let messages = cluster.request(request, route.reply_end);
             assert_eq!(messages, route.messages, "messages of {}", route.name);
         }
     });
-    let on_route = (route.counter)(&cluster.entry().sums());
+    let on_route = (route.counter)(&cluster.entry().telemetry.stats.sums());
     assert_eq!(on_route, REQUESTS as u64, "requests of {}", route.name);
 }

@@ -4,12 +4,14 @@ use crate::callgrind::{self, counted};
 use crate::workload::{PREFIXES, START, get, name, prefix, set, settings};
 use ringcached_cluster::ClusterView;
 use ringcached_connections::{ConnectionHandler, Next, Output};
-use ringcached_node::testing::{Session, Shared, SharedView};
+use ringcached_frontend::Session;
+use ringcached_node::testing::{NodeHost, NodeParts};
 use ringcached_random::Random;
+use ringcached_replication::SharedView;
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
+use ringcached_telemetry::Clock;
 use std::hint::black_box;
-use std::sync::Arc;
 
 /// Number of keys of one multiget.
 const BATCH: usize = 100;
@@ -34,12 +36,12 @@ const ITEMS: usize = 1000;
 
 /// Answers requests in batches of `depth` and discards the answers. A depth of [`BATCH`] means multigets.
 /// All requests are written beforehand.
-fn requests(case: &str, node: Shared, depth: usize, write: fn(&[u8]) -> Vec<u8>) {
+fn requests(case: &str, node: NodeParts, depth: usize, write: fn(&[u8]) -> Vec<u8>) {
     // The search for hot keys samples the first requests of a second more often than the rest.
     const WARM_UP: usize = 16_000;
     const REQUESTS: usize = 8000;
     let names: Vec<Vec<u8>> = (0..ITEMS).map(|item| name(item).into_bytes()).collect();
-    let mut session = Session::new(&Arc::new(node), 0);
+    let mut session = node.session(0);
     let mut out = Output::default();
     for name in &names {
         answer(&mut session, &set(name), &mut out);
@@ -62,13 +64,13 @@ fn requests(case: &str, node: Shared, depth: usize, write: fn(&[u8]) -> Vec<u8>)
 }
 
 /// Answers requests in batches of 16, after enough others to fill the memory more than once.
-fn requests_when_full(case: &str, node: Shared, write: fn(&mut Random) -> Vec<u8>) {
+fn requests_when_full(case: &str, node: NodeParts, write: fn(&mut Random) -> Vec<u8>) {
     const DEPTH: usize = 16;
     const WARM_UP: usize = 150_000;
     const REQUESTS: usize = 32_000;
     let mut random = Random::new(1);
     let mut batch = || [(); DEPTH].map(|()| write(&mut random)).concat();
-    let mut session = Session::new(&Arc::new(node), 0);
+    let mut session = node.session(0);
     let mut out = Output::default();
     for _ in 0..WARM_UP / DEPTH {
         answer(&mut session, &batch(), &mut out);
@@ -108,7 +110,7 @@ fn answer(session: &mut Session, text: &[u8], out: &mut Output) {
 }
 
 /// A single node with a fixed clock, whose namespaces have every limit.
-fn single_node(namespaces: usize) -> Shared {
+fn single_node(namespaces: usize) -> NodeParts {
     let layout = Layout::default();
     let ring = Ring::new(&layout, &[Node::new(NodeId(1))]).expect("within the limits");
     let config = StoreConfig {
@@ -128,5 +130,5 @@ fn single_node(namespaces: usize) -> Shared {
     }
     let store = Store::new(&config, START);
     store.set_namespaces(&settings.namespaces.clone().into());
-    Shared::new(store, view, settings, Box::new(|| START))
+    NodeParts::new(NodeId(1), settings, store, view, Clock::new(|| START), &NodeHost::default())
 }

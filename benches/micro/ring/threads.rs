@@ -5,7 +5,7 @@ use crate::clusters::Size;
 use crate::keys::{BLOCK, Group, Runs, each, hash_only};
 use criterion::{BenchmarkId, Criterion, Throughput};
 use ringcached_cluster::ClusterView;
-use ringcached_node::testing::SharedView;
+use ringcached_replication::SharedView;
 use std::hint::black_box;
 use std::sync::Barrier;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};

@@ -4,7 +4,7 @@ use crate::clusters::Size;
 use crate::keys::{self, Runs, time};
 use criterion::Criterion;
 use ringcached_cluster::ClusterView;
-use ringcached_node::testing::SharedView;
+use ringcached_replication::SharedView;
 
 /// The owners that answer a read and those that take a write, next to the ring without a view.
 pub(crate) fn view(criterion: &mut Criterion) {

@@ -3,11 +3,10 @@
 //! Every primary chooses the rate of its sample. Each batch says at which rate it was sampled and which
 //! one its sender wants, so a node that has a wrong idea is corrected by the next batch that it gets.
 
-use crate::observe::forecast_exchange::SampleBatch;
-use crate::observe::key_sample::LIST_BYTES_HIGH;
 use ringcached_cluster::ClusterView;
 use ringcached_forecast::{KeyAccess, SampleRate};
 use ringcached_ring::NodeId;
+use ringcached_telemetry::{LIST_BYTES_HIGH, SampleBatch};
 use std::mem;
 
 /// The accesses that a node may sample in an average round, and in a burst. At ten rounds a second,

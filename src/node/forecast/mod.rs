@@ -5,16 +5,21 @@
 
 mod courier;
 
-use crate::observe::forecast_exchange::{ForecastResults, SampleBatch};
-use crate::observe::prefix_loads::PrefixLoads;
-use crate::shared::Shared;
+use crate::wiring::NodeParts;
 use courier::SampleCourier;
 use ringcached_cluster::ClusterView;
+use ringcached_control::NodeConfiguration;
 use ringcached_forecast::{
     ClusterShape, ItemMemory, KeyAccess, ReadCounts, ReadWindow, SampleCounts, Simulator,
 };
 use ringcached_protocol::item::{Key, Timestamp, Version};
+use ringcached_replication::{Namespaces, SharedView};
 use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::{
+    ForecastExchange, ForecastResults, PrefixLoads, RequestStats, SampleBatch,
+};
+use std::sync::Arc;
 
 /// One node's part in the cluster's forecast.
 #[derive(Debug)]
@@ -28,55 +33,72 @@ pub(crate) struct Forecaster {
     evictions: u64,
     /// The highest version that a flush has covered so far.
     flushed: Version,
+    real: RealCache,
+    me: NodeId,
+    view: SharedView,
+    stats: Arc<RequestStats>,
+    forecast: Arc<ForecastExchange>,
 }
 
 impl Forecaster {
-    pub(crate) fn new(shared: &Shared) -> Self {
-        let now = shared.now();
-        let simulator = Simulator::new(shape(shared, shared.view.reader().view()));
-        shared.key_sample.set_rate(simulator.rate());
+    pub(crate) fn new(node: &NodeParts) -> Self {
+        let parts = &node.replication;
+        let now = parts.clock.now();
+        let real = RealCache {
+            store: Arc::clone(&node.replication.store),
+            namespaces: Arc::clone(&node.replication.namespaces),
+            configuration: Arc::clone(&node.control.configuration),
+            evicts: node.settings.evict,
+        };
+        let simulator = Simulator::new(real.shape(&parts.view.load()));
+        parts.telemetry.stats.key_sample.set_rate(simulator.rate());
         Self {
             courier: SampleCourier::default(),
-            window: ReadWindow::new(&simulator, &real_reads(shared), now),
+            window: ReadWindow::new(&simulator, &real.reads(), now),
             simulator,
             prefix_loads: PrefixLoads::default(),
             ticked_at_s: 0,
             view_fingerprint: 0,
             evictions: 0,
             flushed: Version::ZERO,
+            real,
+            me: parts.me,
+            view: parts.view.clone(),
+            stats: Arc::clone(&parts.telemetry.stats),
+            forecast: Arc::clone(&parts.telemetry.forecast),
         }
     }
 
     /// Handles the accesses since the last round, and returns the batches to send to other nodes. Call
     /// it ten times a second.
-    pub(crate) fn round(&mut self, shared: &Shared, now: Timestamp) -> Vec<(NodeId, SampleBatch)> {
-        let mut reader = shared.view.reader();
+    pub(crate) fn round(&mut self, now: Timestamp) -> Vec<(NodeId, SampleBatch)> {
+        let mut reader = self.view.reader();
         let view = reader.view();
         let rate = self.simulator.rate();
         self.courier.set_nodes(&live_owners(view), rate);
-        let lists = shared.key_sample.take();
-        let one_in = shared.key_sample.one_in();
+        let lists = self.stats.key_sample.take();
+        let one_in = self.stats.key_sample.one_in();
         for access in lists.iter().flat_map(|list| KeyAccess::read_list(list)) {
-            self.prefix_loads.add(&access, one_in, shared.settings.prefix_delimiter, now);
+            self.prefix_loads.add(&access, one_in, self.stats.prefix_delimiter(), now);
         }
         self.courier.sort(&lists, view);
         let mut outgoing = self.courier.take_batches(rate);
-        let mut incoming = shared.forecast.take_received();
-        incoming.extend(outgoing.extract_if(.., |(node, _)| *node == shared.cluster.me));
+        let mut incoming = self.forecast.take_received();
+        incoming.extend(outgoing.extract_if(.., |(node, _)| *node == self.me));
         for (from, batch) in incoming {
             self.simulate(&batch, view, now);
             self.courier.note_batch(from, &batch, self.simulator.rate());
         }
-        self.follow_flushes(shared, now);
+        self.follow_flushes(now);
         if self.ticked_at_s != now.unix_s() {
             self.ticked_at_s = now.unix_s();
-            self.follow_cluster(shared, view, now);
-            self.tick(shared, now);
+            self.follow_cluster(view, now);
+            self.tick(now);
         }
         if self.simulator.rate() < rate {
             self.courier.announce_rate();
         }
-        shared.key_sample.set_rate(self.courier.densest_rate());
+        self.stats.key_sample.set_rate(self.courier.densest_rate());
         outgoing
     }
 
@@ -90,8 +112,8 @@ impl Forecaster {
         }
     }
 
-    fn follow_flushes(&mut self, shared: &Shared, now: Timestamp) {
-        let store = &shared.store;
+    fn follow_flushes(&mut self, now: Timestamp) {
+        let store = &self.real.store;
         let flushed = store.flush_floor(now).max(store.highest_prefix_floor());
         if flushed > self.flushed {
             // Only the new flushes cover this version.
@@ -103,20 +125,20 @@ impl Forecaster {
         }
     }
 
-    fn follow_cluster(&mut self, shared: &Shared, view: &ClusterView, now: Timestamp) {
+    fn follow_cluster(&mut self, view: &ClusterView, now: Timestamp) {
         if self.view_fingerprint != view.fingerprint() {
             self.view_fingerprint = view.fingerprint();
-            self.simulator.remove_keys(&|hash, _| view.primary(hash) != Some(shared.cluster.me));
+            self.simulator.remove_keys(&|hash, _| view.primary(hash) != Some(self.me));
         }
-        let shape = shape(shared, view);
+        let shape = self.real.shape(view);
         if shape != *self.simulator.shape() {
             self.simulator.reshape(shape);
-            self.window = ReadWindow::new(&self.simulator, &real_reads(shared), now);
+            self.window = ReadWindow::new(&self.simulator, &self.real.reads(), now);
         }
     }
 
-    fn tick(&mut self, shared: &Shared, now: Timestamp) {
-        let stats = shared.store.stats();
+    fn tick(&mut self, now: Timestamp) {
+        let stats = self.real.store.stats();
         let memory = ItemMemory {
             items: stats.items,
             bytes: stats.bytes,
@@ -125,10 +147,10 @@ impl Forecaster {
         };
         self.evictions = stats.evicted;
         self.simulator.tick(memory, now);
-        self.window.update(&self.simulator, &real_reads(shared), now);
+        self.window.update(&self.simulator, &self.real.reads(), now);
         let namespaces = self.simulator.shape().namespaces.iter();
         let counts = namespaces.map(|(id, it)| (it.name().to_owned(), self.simulator.counts(id)));
-        shared.forecast.publish(ForecastResults {
+        self.forecast.publish(ForecastResults {
             rate: self.simulator.rate(),
             counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
             inputs: self.window.inputs(),
@@ -145,19 +167,30 @@ fn live_owners(view: &ClusterView) -> Vec<NodeId> {
     nodes
 }
 
-fn shape(shared: &Shared, view: &ClusterView) -> ClusterShape {
-    // The view of a node that is alone does not say how many copies a second one would bring.
-    let copies = shared.settings_in_force().copies;
-    ClusterShape {
-        nodes: live_owners(view).len().max(1) as u64,
-        copies: copies.into(),
-        memory_bytes: shared.store.memory_limit(),
-        evicts: shared.settings.evict,
-        namespaces: shared.namespaces.table(),
-    }
+/// The cache that the simulations are modelled on.
+#[derive(Debug)]
+struct RealCache {
+    store: Arc<Store>,
+    namespaces: Arc<Namespaces>,
+    configuration: Arc<NodeConfiguration>,
+    evicts: bool,
 }
 
-fn real_reads(shared: &Shared) -> Vec<ReadCounts> {
-    let totals = shared.namespaces.totals_by_number(&shared.store);
-    totals.iter().map(|it| ReadCounts { hits: it.hits, misses: it.misses }).collect()
+impl RealCache {
+    fn shape(&self, view: &ClusterView) -> ClusterShape {
+        // The view of a node that is alone does not say how many copies a second one would bring.
+        let copies = self.configuration.settings_in_force().copies;
+        ClusterShape {
+            nodes: live_owners(view).len().max(1) as u64,
+            copies: copies.into(),
+            memory_bytes: self.store.memory_limit(),
+            evicts: self.evicts,
+            namespaces: self.namespaces.table(),
+        }
+    }
+
+    fn reads(&self) -> Vec<ReadCounts> {
+        let totals = self.namespaces.totals_by_number(&self.store);
+        totals.iter().map(|it| ReadCounts { hits: it.hits, misses: it.misses }).collect()
+    }
 }

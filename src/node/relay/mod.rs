@@ -4,10 +4,15 @@
 pub(crate) mod reporter;
 mod sender;
 
-use crate::remotes::config::RemotesConfig;
-use crate::shared::{Shared, StopOnPanic};
+use crate::relay::sender::SenderParts;
+use crate::shutdown::Shutdown;
+use crate::wiring::NodeParts;
 use reporter::OutboxReporter;
+use ringcached_remotes::{Remotes, RemotesConfig};
+use ringcached_replication::ClusterClock;
+use ringcached_store::Store;
 use ringcached_sync::Locked;
+use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -26,16 +31,28 @@ const REPORT_PERIOD: Duration = Duration::from_millis(500);
 const LAST_DELIVERY: Duration = Duration::from_secs(1);
 
 /// Passes the changes of a node on to its remotes.
-#[derive(Debug)]
 pub struct Relay {
-    shared: Arc<Shared>,
+    reporter: OutboxReporter,
+    for_senders: SenderParts,
+    store: Arc<Store>,
+    remotes: Arc<Remotes>,
+    cluster_clock: ClusterClock,
+    shutdown: Arc<Shutdown>,
     /// The thread learns of new targets by this sender, and ends when it is dropped.
     thread: Mutex<Option<(watch::Sender<()>, JoinHandle<()>)>>,
 }
 
 impl Relay {
-    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), thread: Mutex::default() }
+    pub(crate) fn new(node: &NodeParts) -> Self {
+        Self {
+            store: Arc::clone(&node.replication.store),
+            remotes: Arc::clone(&node.replication.remotes),
+            cluster_clock: node.replication.cluster_clock.clone(),
+            shutdown: Arc::clone(&node.shutdown),
+            reporter: OutboxReporter::new(node),
+            for_senders: SenderParts::new(&node.replication),
+            thread: Mutex::default(),
+        }
     }
 
     /// Replaces the remotes. Those that stay keep their backlog, and connect again.
@@ -49,8 +66,8 @@ impl Relay {
         }
         if let Some((changes, _)) = &*thread {
             // A delete has to leave a trace, or a lookup could undo it.
-            self.shared.store.keep_tombstones();
-            self.shared.remotes.configure(config, self.shared.cluster_time());
+            self.store.keep_tombstones();
+            self.remotes.configure(config, self.cluster_clock.now());
             changes.send_replace(());
         }
         Ok(())
@@ -59,10 +76,16 @@ impl Relay {
     fn start(&self) -> io::Result<(watch::Sender<()>, JoinHandle<()>)> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (changes, receiver) = watch::channel(());
-        let shared = Arc::clone(&self.shared);
+        let shutdown = Arc::clone(&self.shutdown);
+        let relay = RelayLoop {
+            remotes: Arc::clone(&self.remotes),
+            for_senders: self.for_senders.clone(),
+            reporter: self.reporter.clone(),
+            senders: JoinSet::new(),
+        };
         let thread = thread::Builder::new().name("relay".to_owned()).spawn(move || {
-            let _guard = StopOnPanic(Arc::clone(&shared));
-            LocalSet::new().block_on(&runtime, RelayLoop::new(shared).run(receiver));
+            let _guard = shutdown.on_panic();
+            LocalSet::new().block_on(&runtime, relay.run(receiver));
             // A name that is being resolved must not hold up the node's end.
             runtime.shutdown_background();
         })?;
@@ -80,16 +103,13 @@ impl Relay {
 }
 
 struct RelayLoop {
-    shared: Arc<Shared>,
+    remotes: Arc<Remotes>,
+    for_senders: SenderParts,
     reporter: OutboxReporter,
     senders: JoinSet<()>,
 }
 
 impl RelayLoop {
-    fn new(shared: Arc<Shared>) -> Self {
-        Self { reporter: OutboxReporter::new(&shared), shared, senders: JoinSet::new() }
-    }
-
     async fn run(mut self, mut changed: watch::Receiver<()>) {
         loop {
             tokio::select! {
@@ -98,7 +118,7 @@ impl RelayLoop {
                     Err(_) => return self.close().await,
                 },
                 Some(ended) = self.senders.join_next() => ended.expect("a sender has panicked"),
-                () = self.shared.remotes.report_due() => {}
+                () = self.remotes.report_due() => {}
                 () = sleep(REPORT_PERIOD), if !self.senders.is_empty() => {}
             }
             self.reporter.tick();
@@ -107,13 +127,13 @@ impl RelayLoop {
 
     fn restart_senders(&mut self) {
         self.senders = JoinSet::new();
-        for target in self.shared.remotes.targets() {
-            self.senders.spawn_local(sender::deliver(Arc::clone(&self.shared), target));
+        for target in self.remotes.targets() {
+            self.senders.spawn_local(sender::deliver(self.for_senders.clone(), target));
         }
     }
 
     async fn close(self) {
-        let remotes = &self.shared.remotes;
+        let remotes = &self.remotes;
         let delivered = async {
             while !remotes.is_delivered() {
                 sleep(Duration::from_millis(5)).await;
@@ -125,5 +145,11 @@ impl RelayLoop {
                  only --warm-file keeps them"
             );
         }
+    }
+}
+
+impl fmt::Debug for Relay {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Relay").finish_non_exhaustive()
     }
 }

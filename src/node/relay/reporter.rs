@@ -1,34 +1,52 @@
 //! Keeps the outbox informed of the cluster, and the cluster of the outbox. It talks to no remote.
 
-use crate::flushes::{FlushOrder, report_remote_drop};
-use crate::remotes::config::RemoteTarget;
-use crate::remotes::{ClusterFacts, OutboxEvent, StaleReason};
-use crate::router::Router;
-use crate::shared::Shared;
-use ringcached_cluster::{ClusterView, NodeState};
-use ringcached_ring::NodeId;
+use crate::wiring::NodeParts;
+use ringcached_calls::{OverviewCell, Peers};
+use ringcached_cluster::NodeState;
+use ringcached_remotes::{ClusterFacts, OutboxEvent, RemoteTarget, Remotes, StaleReason};
+use ringcached_replication::{Authority, ClusterClock, Flushes, SharedView};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_telemetry::Clock;
 use ringcached_wire::{Message, OutboxReport};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tracing::warn;
 
 /// The periodic work of the relay thread.
+#[derive(Clone)]
 pub struct OutboxReporter {
-    shared: Arc<Shared>,
-    /// Only looks at the view.
-    router: Router,
+    me: NodeId,
+    view: SharedView,
+    authority: Arc<Authority>,
+    overviews: Arc<OverviewCell>,
+    peers: Arc<Peers>,
+    remotes: Arc<Remotes>,
+    flushes: Arc<Flushes>,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+    is_joinable: bool,
 }
 
 impl OutboxReporter {
     /// Creates the reporter of a node.
-    pub fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), router: Router::new(shared, shared.control_worker()) }
+    pub fn new(node: &NodeParts) -> Self {
+        Self {
+            me: node.replication.me,
+            view: node.replication.view.clone(),
+            authority: Arc::clone(&node.replication.authority),
+            overviews: Arc::clone(&node.replication.overviews),
+            peers: Arc::clone(&node.replication.peers),
+            remotes: Arc::clone(&node.replication.remotes),
+            flushes: Arc::clone(&node.replication.flushes),
+            clock: Arc::clone(&node.replication.clock),
+            cluster_clock: node.replication.cluster_clock.clone(),
+            is_joinable: node.is_joinable,
+        }
     }
 
     /// Does what is due, and reports to the other nodes.
     pub fn tick(&self) {
-        let remotes = &self.shared.remotes;
-        let now = self.shared.cluster_time();
+        let remotes = &self.remotes;
+        let now = self.cluster_clock.now();
         for event in remotes.tick(self.cluster_facts(), now) {
             match event {
                 OutboxEvent::DropStale(region, reason) => self.drop_stale(&region, reason),
@@ -36,7 +54,7 @@ impl OutboxReporter {
                     "invalidations for {} may have been lost with node {} and its replicas, so the keys \
                      there will be dropped",
                     target.remote().name,
-                    self.shared.cluster.overview().name(node)
+                    self.overviews.last().name(node)
                 ),
             }
         }
@@ -44,27 +62,31 @@ impl OutboxReporter {
     }
 
     fn cluster_facts(&self) -> ClusterFacts {
-        let cluster = &self.shared.cluster;
         // Until its controller runs, a node that is going to join has a view of itself alone.
-        let has_joined = self.shared.joinable_cluster().is_none()
-            || cluster
-                .overview()
+        let has_joined = !self.is_joinable
+            || self
+                .overviews
+                .last()
                 .info
                 .as_ref()
                 .is_some_and(|info| info.state != NodeState::Joining);
-        let replica = self.router.replica();
-        let on_ring = |view: &ClusterView| {
-            view.roster().on_read_ring().map(|index| view.node(index)).collect()
-        };
-        let mut owners: Vec<NodeId> = self.router.view(on_ring);
-        owners.retain(|&node| node != cluster.me);
-        let mut executing = self.router.view(|view| view.nodes().to_vec());
-        executing.retain(|&node| node != cluster.me && replica.executes(node));
+        let view = self.view.load();
+        let mut owners: Vec<NodeId> =
+            view.roster().on_read_ring().map(|index| view.node(index)).collect();
+        owners.retain(|&node| node != self.me);
+        let mut executing = view.nodes().to_vec();
+        executing.retain(|&node| node != self.me && view.executes(node));
         let is_in_touch = has_joined
-            && replica.is_up_to_date(self.shared.now())
-            && !cluster.leases.in_minority.load(Ordering::Relaxed);
-        let is_first = executing.iter().all(|&node| cluster.me < node);
-        ClusterFacts { owners, executing, copies: replica.copies_per_key(), is_in_touch, is_first }
+            && self.authority.is_up_to_date(&view, self.clock.now())
+            && !self.authority.leases().is_in_minority();
+        let is_first = executing.iter().all(|&node| self.me < node);
+        ClusterFacts {
+            owners,
+            executing,
+            copies: view.read_table().owners(KeyHash(0)).len(),
+            is_in_touch,
+            is_first,
+        }
     }
 
     /// Drops the keys that a region may have invalidated, on all nodes. Those that miss the call learn of
@@ -81,17 +103,15 @@ impl OutboxReporter {
                 format!("all nodes of {name} have restarted, and may have lost invalidations")
             }
         };
-        let line = report_remote_drop(&self.shared, region.prefixes(), &reason);
+        let line = self.flushes.report_remote_drop(region.prefixes(), &reason);
         warn!("{line}");
-        FlushOrder::for_remote(&self.shared, region.prefixes(), self.shared.now())
-            .announce(&self.shared);
+        self.flushes.announce(&self.flushes.for_remote(region.prefixes(), self.clock.now()));
     }
 
     fn tell_others(&self, report: OutboxReport) {
-        let cluster = &self.shared.cluster;
         let message = Message::OutboxReport(report);
-        for peer in cluster.peers.all() {
-            cluster.tell(peer.node, &message);
+        for peer in self.peers.all() {
+            self.peers.tell(peer.node, &message);
         }
     }
 }

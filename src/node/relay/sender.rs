@@ -1,16 +1,17 @@
 //! Delivers the backlog of one target, and connects again whenever that fails.
 
-use crate::remotes::Invalidation;
-use crate::remotes::config::RemoteTarget;
-use crate::remotes::lookup::LookupSource;
-use crate::shared::Shared;
-use crate::users::KeyPrefixes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
+use ringcached_access::KeyPrefixes;
+use ringcached_calls::OverviewCell;
 use ringcached_client::internal::{KeyDump, RemoteServer, ServerSoftware};
 use ringcached_client::{ClientError, ErrorReplyKind};
 use ringcached_protocol::item::UriEncoded;
+use ringcached_remotes::{Invalidation, LookupSource, RemoteTarget, Remotes};
+use ringcached_replication::{ClusterClock, Repairs, ReplicationParts};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Clock;
 use ringcached_wire::KeyChange;
 use std::convert::Infallible;
 use std::fmt;
@@ -42,15 +43,15 @@ const BATCH_KEYS_MAX: usize = 256;
 const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
 /// Runs until it is dropped.
-pub(super) async fn deliver(shared: Arc<Shared>, target: RemoteTarget) {
+pub(super) async fn deliver(parts: SenderParts, target: RemoteTarget) {
     let mut pause = RETRY_PAUSE_MIN;
     // The nodes of a cluster begin with different servers of a region.
-    let first = shared.cluster.me.0 as usize % target.servers().len().max(1);
+    let first = parts.me.0 as usize % target.servers().len().max(1);
     for address in target.servers().iter().cycle().skip(first) {
         let began = Instant::now();
-        let Err(why) = RemoteConnection::run(&shared, &target, address).await;
+        let Err(why) = RemoteConnection::run(&parts, &target, address).await;
         let error = format!("{address} {why}");
-        if shared.remotes.set_error(target.id(), Some(error.clone())).is_none() {
+        if parts.remotes.set_error(target.id(), Some(error.clone())).is_none() {
             let name = &target.remote().name;
             warn!(
                 "cannot pass invalidations on to {name}: {error}. They are queued until it is back"
@@ -67,7 +68,7 @@ pub(super) async fn deliver(shared: Arc<Shared>, target: RemoteTarget) {
 
 /// A connection to a server that has answered the greeting.
 struct RemoteConnection<'a> {
-    shared: &'a Shared,
+    parts: &'a SenderParts,
     target: &'a RemoteTarget,
     server: Arc<RemoteServer>,
     software: ServerSoftware,
@@ -95,13 +96,13 @@ enum RemoteError {
 
 impl<'a> RemoteConnection<'a> {
     async fn run(
-        shared: &'a Shared,
+        parts: &'a SenderParts,
         target: &'a RemoteTarget,
         address: &'a str,
     ) -> Result<Infallible, RemoteError> {
         let access = target.remote().access.clone().timeout(TIMEOUT);
         let server = Arc::new(RemoteServer::open(&access, address).await?);
-        let software = match server.command(&hello(shared, target)).await {
+        let software = match server.command(&hello(parts, target)).await {
             Ok(_) => ServerSoftware::Ringcached,
             Err(ClientError::Refused(reply)) if reply.line() == "ERROR" => {
                 ServerSoftware::Memcached
@@ -113,11 +114,11 @@ impl<'a> RemoteConnection<'a> {
             server.has_meta_commands().await?.then_some(()).ok_or(RemoteError::TooOld)?;
         }
         let dump_turn = Semaphore::new(1);
-        Ok(Self { shared, target, server, software, address, dump_turn }.send_for_ever().await?)
+        Ok(Self { parts, target, server, software, address, dump_turn }.send_for_ever().await?)
     }
 
     async fn send_for_ever(&self) -> Result<Infallible, ClientError> {
-        let remotes = &self.shared.remotes;
+        let remotes = &self.parts.remotes;
         let id = self.target.id();
         let source = |timeout| Arc::new(LookupSource::new(id, Arc::clone(&self.server), timeout));
         let source = self.target.read_through().map(source);
@@ -169,7 +170,7 @@ impl<'a> RemoteConnection<'a> {
     }
 
     fn note_recovery(&self) {
-        if self.shared.remotes.set_error(self.target.id(), None).is_some() {
+        if self.parts.remotes.set_error(self.target.id(), None).is_some() {
             let name = &self.target.remote().name;
             let server =
                 self.target.fleet_server().map(|it| format!(" at {it}")).unwrap_or_default();
@@ -213,11 +214,11 @@ impl<'a> RemoteConnection<'a> {
             format!("their copies in {name} were outdated by a flush or by lost invalidations");
         let Some(items) = items else {
             warn!("dropped all items at {}, because {reason}", self.address);
-            return self.shared.drops.add_estimate(0, &reason, self.shared.now());
+            return self.parts.repairs.drops.add_estimate(0, &reason, self.parts.clock.now());
         };
         warn!("dropped {items} items at {}, because {reason}", self.address);
-        self.shared.cluster.purges.count_for_remote(items);
-        self.shared.drops.add(items, &reason, self.shared.now());
+        self.parts.repairs.purges.count_for_remote(items);
+        self.parts.repairs.drops.add(items, &reason, self.parts.clock.now());
     }
 
     async fn delete(&self, mut keys: Vec<&[u8]>) -> Result<(), ClientError> {
@@ -287,16 +288,20 @@ impl<'a> RemoteConnection<'a> {
         let sent = Instant::now();
         let command = match self.software {
             ServerSoftware::Memcached => "mn".to_owned(),
-            ServerSoftware::Ringcached => hello(self.shared, self.target),
+            ServerSoftware::Ringcached => hello(self.parts, self.target),
         };
         self.server.command(&command).await.map(|_| Answered::Heartbeat { sent })
     }
 }
 
 /// Says who this node is, and tells a region how far this cluster has got.
-fn hello(shared: &Shared, target: &RemoteTarget) -> String {
-    let hello = format!("remote hello {} {}", shared.cluster.me.0, shared.generation());
-    match shared.remotes.heartbeat(target.id(), shared.cluster_time()) {
+fn hello(parts: &SenderParts, target: &RemoteTarget) -> String {
+    let hello = format!(
+        "remote hello {} {}",
+        parts.me.0,
+        parts.overviews.generation(parts.clock.started())
+    );
+    match parts.remotes.heartbeat(target.id(), parts.cluster_clock.now()) {
         Some(heartbeat) if target.fleet_server().is_none() => format!("{hello} {heartbeat}"),
         _ => hello,
     }
@@ -336,6 +341,30 @@ impl fmt::Display for RemoteError {
                 )
             }
             why => write!(f, "failed: {why}"),
+        }
+    }
+}
+
+/// What a sender reads, and where it reports what it has dropped.
+#[derive(Clone)]
+pub(super) struct SenderParts {
+    me: NodeId,
+    remotes: Arc<Remotes>,
+    overviews: Arc<OverviewCell>,
+    repairs: Arc<Repairs>,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+}
+
+impl SenderParts {
+    pub(super) fn new(parts: &ReplicationParts) -> Self {
+        Self {
+            me: parts.me,
+            remotes: Arc::clone(&parts.remotes),
+            overviews: Arc::clone(&parts.overviews),
+            repairs: Arc::clone(&parts.repairs),
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
         }
     }
 }

@@ -11,17 +11,18 @@
 use super::{
     ListenAt, ListenerTls, PrefixAddress, PrefixListener, ServerConfig, StartError, TakenPort,
 };
-use crate::control::config::ClusterConfig;
-use crate::control::thread::PeerSocket;
-use crate::users::Rights;
+use crate::server::cluster_config::ClusterConfig;
+use crate::threads::control::PeerSocket;
+use ringcached_access::Rights;
 use ringcached_connections::Listener;
 use ringcached_credentials::Tls;
 use ringcached_gossip::Seed;
+use std::fs;
+use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 /// Number of ports that are tried when the default one is taken.
 pub const PORTS_TRIED: u16 = 100;

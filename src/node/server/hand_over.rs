@@ -5,7 +5,7 @@
 //! and for the purge that ends an earlier ring change.
 
 use super::panel::NodeStatus;
-use crate::peers::draining::{DrainHandle, DrainOutcome};
+use ringcached_control::{DrainHandle, DrainOutcome};
 use ringcached_report::ClusterReport;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -1,46 +1,48 @@
 //! A running node: its memory, its view and its clients start and stop together.
 
 pub(crate) mod bind;
-pub(crate) mod cluster_report;
-pub(crate) mod crawler;
+pub(crate) mod cluster_config;
+mod connection_log;
 pub(crate) mod hand_over;
 mod name;
 pub(crate) mod panel;
-pub(crate) mod sessions;
 
-use crate::clock::now;
-use crate::control::config::ClusterConfig;
-use crate::control::thread::{ControlThread, PeerSocket};
 use crate::local_reads::LocalReads;
-use crate::observe::log::Log;
-use crate::peers::draining::DrainHandle;
 use crate::relay::Relay;
-use crate::remotes::config::RemotesConfig;
+use crate::server::cluster_config::ClusterConfig;
+use crate::server::connection_log::ConnectionLog;
 use crate::settings::{Settings, random_id};
-use crate::shared::BUFFERS_BYTES_MIN;
-use crate::shared::Shared;
-use crate::shared_view::SharedView;
-use crate::users::KeyPrefixes;
+use crate::shutdown::Shutdown;
+use crate::statistics::connections::ConnectionLines;
+use crate::threads::control::{ControlThread, PeerSocket, SavedEpochs};
+use crate::threads::crawler::CrawlerThread;
+use crate::threads::worker::SessionFactory;
 use crate::warm::write::WarmContents;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
+use crate::wiring::{BUFFERS_BYTES_MIN, NodeHost, NodeParts};
 use bind::BoundListeners;
-use crawler::CrawlerThread;
 use panel::NodeStatus;
+use ringcached_access::KeyPrefixes;
 use ringcached_cluster::ClusterView;
 use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, OverLimit, ServerHandle, Stop, Stopper,
 };
+use ringcached_control::DrainHandle;
 use ringcached_credentials::{ClientCertificates, Tls, TlsError, TlsFiles};
+use ringcached_frontend::ShutdownMode;
+use ringcached_remotes::RemotesConfig;
+use ringcached_replication::SharedView;
 use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_sync::Locked;
-use sessions::SessionFactory;
+use ringcached_telemetry::{Clock, Log, now};
+use std::error;
+use std::fmt;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use std::{error, fmt, io};
 use tracing::{info, warn};
 
 /// Default memory for requests and replies in progress on all connections: the item memory divided
@@ -289,7 +291,8 @@ pub struct Running {
     crawler: CrawlerThread,
     relay: RelayGuard,
     control: Option<ControlThread>,
-    shared: Arc<Shared>,
+    node: Arc<NodeParts>,
+    epochs: SavedEpochs,
     warm: Option<WarmRestart>,
 }
 
@@ -323,41 +326,48 @@ impl Running {
             ..config.settings
         };
         let view = SharedView::new(ClusterView::settled(&ring));
-        let cluster = config.cluster.as_ref().map(|cluster| (config.node.id, cluster.write_ack));
         let certificates = cluster_config.and_then(|cluster| cluster.certificates.clone());
         // They were read before there was a log.
         if let Some(peers) = &certificates {
             peers.warn_of_expiry();
         }
-        let shared = Shared::new(store, view, settings, Box::new(now));
-        let shared = sessions::shared(
-            shared,
-            &server,
-            tls.clone(),
-            certificates,
-            &bound,
-            cluster,
-            config.log,
-        );
-        let crawler = CrawlerThread::start(Arc::clone(&shared)).map_err(StartError::Thread)?;
-        shared.set_saved_epochs(epochs);
+        let host = NodeHost {
+            write_ack: cluster_config.map(|cluster| cluster.write_ack),
+            buffers: Arc::clone(&server.budget),
+            connections: Some(ConnectionLines {
+                server: server.clone(),
+                tls: tls.clone(),
+                peers: certificates,
+            }),
+            listener_rights: bound.rights.clone(),
+            address: bound.advertised(),
+            log: config.log,
+            shutdown: shutdown_by(server.stopper.clone()),
+        };
+        let node =
+            Arc::new(NodeParts::new(config.node.id, settings, store, view, Clock::system(), &host));
+        let log = ConnectionLog::new(&node.replication.telemetry.watch, clients.connections_max);
+        server.registry.on_event(move |event| log.report(event));
+        let crawler = CrawlerThread::start(&node).map_err(StartError::Thread)?;
+        let epochs = Arc::new(Mutex::new(epochs));
         if let Some(saved) = outbox {
-            shared.remotes.restore(saved);
+            node.replication.remotes.restore(saved);
         }
-        let relay = RelayGuard(Arc::new(Relay::new(&shared)));
+        let relay = RelayGuard(Arc::new(Relay::new(&node)));
         relay.0.configure(&config.remotes).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
             None => (None, Vec::new()),
             Some((cluster, socket)) => {
                 let listen = cluster.listen;
                 let client = bound.announced(cluster.host);
-                let control = ControlThread::open(cluster, config.node, client, socket, &shared);
+                let control =
+                    ControlThread::open(cluster, config.node, client, socket, &epochs, &node);
                 let (control, lanes) =
                     control.map_err(|error| StartError::PeerAddress(listen, error))?;
                 (Some(control), lanes)
             }
         };
-        let sessions = Arc::clone(&shared);
+        let sessions = Arc::clone(&node);
         let lanes = Arc::new(Mutex::new(lanes.into_iter().map(Some).collect::<Vec<_>>()));
         let start_lock = Arc::clone(&lanes);
         // This lock keeps the workers from starting until the warm file is discarded. Every step
@@ -373,13 +383,13 @@ impl Running {
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { bound, server, tls, clients, crawler, relay, control, shared, warm })
+        Ok(Self { bound, server, tls, clients, crawler, relay, control, node, epochs, warm })
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.shared.cluster.me
+        self.node.replication.me
     }
 
     /// The name by which other nodes know this one. None if it cannot be part of a cluster.
@@ -408,7 +418,7 @@ impl Running {
     /// The number of slots of the ring.
     #[must_use]
     pub fn slots(&self) -> u32 {
-        self.shared.settings.layout.slots()
+        self.node.settings.layout.slots()
     }
 
     /// The gossip address, if the node belongs to a cluster.
@@ -426,7 +436,7 @@ impl Running {
     /// The number of nodes that own slots, and how many of them serve, as this node knows it.
     #[must_use]
     pub fn members(&self) -> (usize, usize) {
-        let mut reader = self.shared.view.reader();
+        let mut reader = self.node.replication.view.reader();
         let view = reader.view();
         let owning = view.roster().on_read_ring();
         (owning.clone().count(), owning.filter(|&node| view.roster().executes(node)).count())
@@ -435,12 +445,15 @@ impl Running {
     /// Waits until the node serves or is stopped, but no longer than `timeout`.
     #[must_use]
     pub fn wait_until_serving(&self, timeout: Duration) -> Serving {
-        let Some(cluster) = self.shared.joinable_cluster() else { return Serving::Yes };
+        if !self.node.is_joinable {
+            return Serving::Yes;
+        }
         let until = Instant::now() + timeout;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             // A stop wakes only the workers, so this loop has to check for it.
-            let overview = cluster.overviews.wait_until_serving(left.min(STOP_CHECK_INTERVAL));
+            let overview =
+                self.node.replication.overviews.wait_until_serving(left.min(STOP_CHECK_INTERVAL));
             if overview.is_serving() {
                 return Serving::Yes;
             }
@@ -459,26 +472,26 @@ impl Running {
     /// The number of items in this node's memory.
     #[must_use]
     pub fn items(&self) -> u64 {
-        self.shared.store.stats().items
+        self.node.replication.store.stats().items
     }
 
     /// The number of other nodes with an open link.
     #[must_use]
     pub fn links(&self) -> usize {
-        self.shared.cluster.peers.all().iter().filter(|peer| peer.is_linked()).count()
+        self.node.replication.peers.all().iter().filter(|peer| peer.is_linked()).count()
     }
 
     /// A handle that makes the node leave its cluster for good. None without a cluster.
     #[must_use]
     pub fn draining(&self) -> Option<DrainHandle> {
-        self.shared.joinable_cluster().map(|cluster| cluster.drain.clone())
+        self.node.is_joinable.then(|| self.node.control.drain.clone())
     }
 
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
         let grace = self.control.as_ref().map(ControlThread::grace).unwrap_or_default();
-        NodeStatus::new(&self.shared, self.stopper(), draining, grace)
+        NodeStatus::new(&self.node, self.stopper(), draining, grace)
     }
 
     /// The part of the node that talks to its remotes.
@@ -490,7 +503,7 @@ impl Running {
     /// Reads items of this node without a connection.
     #[must_use]
     pub fn local_reads(&self) -> LocalReads {
-        LocalReads::new(&self.shared)
+        LocalReads::new(&self.node.replication)
     }
 
     /// A handle that stops the node from any thread.
@@ -511,21 +524,22 @@ impl Running {
     /// If a worker failed.
     pub fn wait(self) -> io::Result<()> {
         self.clients.wait_for_connections();
-        let warm_stop = WarmStop::of(&self.shared);
+        let warm_stop = WarmStop::of(&self.node.replication);
         // The node leaves the cluster while the workers' lanes still answer other nodes.
         drop(self.control);
         drop(self.relay);
         let mut ended = self.clients.wait();
         drop(self.crawler);
-        if self.shared.has_panicked.load(Ordering::Relaxed) {
+        if self.node.shutdown.has_panicked() {
             ended = ended.and(Err(io::Error::other("a thread panicked")));
         }
         // After a worker has failed, its memory is not worth a warm file.
         if let (Some(warm), Ok(())) = (self.warm, &ended) {
-            let outbox = self.shared.remotes.save(self.shared.cluster_time());
-            let epochs = self.shared.take_saved_epochs();
+            let outbox =
+                self.node.replication.remotes.save(self.node.replication.cluster_clock.now());
+            let epochs = self.epochs.locked().take();
             let contents = WarmContents {
-                store: &self.shared.store,
+                store: &self.node.replication.store,
                 outbox: outbox.as_ref(),
                 epochs: epochs.as_ref(),
             };
@@ -543,6 +557,15 @@ impl Drop for RelayGuard {
     fn drop(&mut self) {
         self.0.finish();
     }
+}
+
+fn shutdown_by(stopper: Stopper) -> Arc<Shutdown> {
+    Arc::new(Shutdown::new(move |mode| {
+        stopper.stop(match mode {
+            ShutdownMode::Now => Stop::Now,
+            ShutdownMode::Graceful => Stop::Graceful,
+        });
+    }))
 }
 
 fn clients_config(config: &ServerConfig) -> ClientsConfig {
@@ -606,7 +629,6 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shared::StopOnPanic;
     use ringcached_credentials::Keyring;
     use ringcached_gossip::GossipConfig;
     use std::thread;
@@ -647,16 +669,16 @@ mod tests {
             }
         };
         wait_until(&|| panel.not_ready().is_empty());
-        let shared = &node.shared;
+        let parts = &node.node.replication;
         let long_ago = ringcached_protocol::item::Timestamp::from_unix_ms(1);
         let threads = [
             (0, "worker-0"),
-            (shared.control_worker(), "control"),
-            (shared.transfer_worker(), "transfer"),
+            (parts.threads.control(), "control"),
+            (parts.threads.transfer(), "transfer"),
         ];
         for (thread, name) in threads {
             wait_until(&|| {
-                shared.heartbeats.beat(thread, long_ago);
+                parts.telemetry.heartbeats.beat(thread, long_ago);
                 panel.hung_threads() == [name] && panel.not_ready() == [panel::NotReady::Hung]
             });
             wait_until(&|| panel.not_ready().is_empty());
@@ -668,7 +690,7 @@ mod tests {
     #[test]
     fn a_node_without_one_of_its_parts_stops_with_an_error() {
         let node = Running::start(ServerConfig::default()).unwrap();
-        let guard = StopOnPanic(Arc::clone(&node.shared));
+        let guard = node.node.shutdown.on_panic();
         thread::spawn(|| {
             let _guard = guard;
             panic!("as a bug would");

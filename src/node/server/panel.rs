@@ -1,35 +1,58 @@
 //! The interface of a node for operators, used by the admin server. It never blocks the threads
 //! that serve clients.
 
-use crate::control::stop_risk::StopRisk;
-use crate::peers::draining::{DrainHandle, DrainOutcome, HandOverScope};
-use crate::peers::transfers::Transfers;
-use crate::rate_limit::RequestsPerS;
-use crate::settings::cluster_options::ClusterOptions;
-use crate::shared::Shared;
-use crate::statistics::{metrics, node_report};
+use crate::statistics::{Statistics, metrics, node_report};
+use crate::wiring::NodeParts;
+use ringcached_access::{RateLimits, RequestsPerS};
+use ringcached_calls::OverviewCell;
 use ringcached_cluster::{HeldSecrets, NodeInfo, NodeState, SecretId};
 use ringcached_connections::Stopper;
-use ringcached_gossip::ClusterTime;
+use ringcached_control::{
+    ClusterOptions, Departures, DrainHandle, DrainOutcome, HandOverScope, NodeConfiguration,
+    RiskAssessor, StopRisk,
+};
 use ringcached_namespace::Copies;
-use ringcached_report::TransferReport;
+use ringcached_replication::{
+    Authority, ClusterClock, MemoryLimit, Namespaces, Repairs, Transfers,
+};
+use ringcached_report::{ClusterReport, KeyReport, RingMap, TransferReport};
 use ringcached_ring::NodeId;
+use ringcached_store::Store;
 use ringcached_sync::Locked;
+use ringcached_telemetry::{Clock, Heartbeats, RequestStats, Threads, Verbosity};
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::info;
 
 /// The interface of a node for operators: its status, and requests to drain it or to pause
 /// transfers.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct NodeStatus {
-    pub(super) shared: Arc<Shared>,
+    me: NodeId,
+    is_joinable: bool,
+    threads: Threads,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+    statistics: Arc<Statistics>,
+    heartbeats: Arc<Heartbeats>,
+    overviews: Arc<OverviewCell>,
+    authority: Arc<Authority>,
+    drain: DrainHandle,
+    risks: RiskAssessor,
+    departures: Arc<Mutex<Departures>>,
+    repairs: Arc<Repairs>,
+    configuration: Arc<NodeConfiguration>,
+    namespaces: Arc<Namespaces>,
+    store: Arc<Store>,
+    memory: Arc<MemoryLimit>,
+    verbosity: Arc<Verbosity>,
+    rates: Arc<RateLimits>,
+    stats: Arc<RequestStats>,
     stopper: Stopper,
     draining: Option<DrainHandle>,
     /// How long a member that is down keeps its keys.
-    pub(super) grace: Duration,
+    grace: Duration,
 }
 
 /// Why a load balancer should send no clients to a node.
@@ -66,18 +89,42 @@ impl fmt::Display for NoDrain {
 
 impl NodeStatus {
     pub(crate) fn new(
-        shared: &Arc<Shared>,
+        node: &NodeParts,
         stopper: Stopper,
         draining: Option<DrainHandle>,
         grace: Duration,
     ) -> Self {
-        Self { shared: Arc::clone(shared), stopper, draining, grace }
+        Self {
+            me: node.replication.me,
+            is_joinable: node.is_joinable,
+            threads: node.replication.threads,
+            clock: Arc::clone(&node.replication.clock),
+            cluster_clock: node.replication.cluster_clock.clone(),
+            statistics: Arc::clone(&node.statistics),
+            heartbeats: Arc::clone(&node.replication.telemetry.heartbeats),
+            overviews: Arc::clone(&node.replication.overviews),
+            authority: Arc::clone(&node.replication.authority),
+            drain: node.control.drain.clone(),
+            risks: node.control.risks.clone(),
+            departures: Arc::clone(&node.control.departures),
+            repairs: Arc::clone(&node.replication.repairs),
+            configuration: Arc::clone(&node.control.configuration),
+            namespaces: Arc::clone(&node.replication.namespaces),
+            store: Arc::clone(&node.replication.store),
+            memory: Arc::clone(&node.replication.memory),
+            verbosity: Arc::clone(&node.verbosity),
+            rates: Arc::clone(&node.rates),
+            stats: Arc::clone(&node.replication.telemetry.stats),
+            stopper,
+            draining,
+            grace,
+        }
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.shared.cluster.me
+        self.me
     }
 
     /// The names of the threads that hang. It takes no lock, so it answers whatever they hold.
@@ -88,15 +135,15 @@ impl NodeStatus {
             return Vec::new();
         }
         let name = |thread| {
-            if thread == self.shared.control_worker() {
+            if thread == self.threads.control() {
                 "control".to_owned()
-            } else if thread == self.shared.transfer_worker() {
+            } else if thread == self.threads.transfer() {
                 "transfer".to_owned()
             } else {
                 format!("worker-{thread}")
             }
         };
-        self.shared.heartbeats.hung(self.shared.now()).map(name).collect()
+        self.heartbeats.hung(self.clock.now()).map(name).collect()
     }
 
     /// Why no clients should be sent to the node. Empty while it serves.
@@ -109,10 +156,12 @@ impl NodeStatus {
         if self.stopper.is_requested() {
             reasons.push(NotReady::Stopping);
         }
-        let Some(cluster) = self.shared.joinable_cluster() else { return reasons };
-        let overview = cluster.overview();
+        if !self.is_joinable {
+            return reasons;
+        }
+        let overview = self.overviews.last();
         let state = overview.info.as_ref().map_or(NodeState::Joining, |info| info.state);
-        let asked_for = cluster.drain.requested_scope();
+        let asked_for = self.drain.requested_scope();
         if state == NodeState::Stopping || asked_for == Some(HandOverScope::Stop) {
             reasons = vec![NotReady::Stopping];
         }
@@ -126,7 +175,9 @@ impl NodeStatus {
                 reasons.push(NotReady::Joining { waits_for, troubles });
             }
             // The node has stepped down, and has yet to announce that it joins.
-            NodeState::Serving if !cluster.is_in_service() && !self.stopper.is_requested() => {
+            NodeState::Serving
+                if !self.authority.is_in_service() && !self.stopper.is_requested() =>
+            {
                 reasons.push(NotReady::SteppingDown);
             }
             NodeState::Serving | NodeState::Leaving | NodeState::Stopping => {}
@@ -137,13 +188,13 @@ impl NodeStatus {
     /// What would be lost if the node stopped now, without handing anything over.
     #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
-        StopRisk::of(&self.shared)
+        self.risks.stop_risk()
     }
 
     /// The names of the live nodes that this one could not talk to if it had these secrets.
     #[must_use]
     pub fn nodes_cut_off_by(&self, secrets: &HeldSecrets<SecretId>) -> Vec<String> {
-        let overview = self.shared.cluster.overview();
+        let overview = self.overviews.last();
         let is_cut_off = |other: &&NodeInfo| {
             let can_talk =
                 secrets.understands(&other.secrets) && other.secrets.understands(secrets);
@@ -155,7 +206,7 @@ impl NodeStatus {
     /// One sentence for each namespace that does without copies, and so would lose items with this node.
     #[must_use]
     pub fn accepted_losses(&self) -> Vec<String> {
-        let (table, totals) = self.shared.namespaces.totals(&self.shared.store);
+        let (table, totals) = self.namespaces.totals(&self.store);
         let used = table.iter().filter(|(id, _)| totals[id.index()].stored.items > 0);
         let losses = used.filter_map(|(_, namespace)| {
             let copies = namespace.policy().copies;
@@ -172,63 +223,79 @@ impl NodeStatus {
 
     /// Takes a new configuration, which the cluster adopts once all members have it.
     pub fn configure(&self, options: ClusterOptions) {
-        self.shared.configure(options);
+        self.configuration.configure(options);
     }
 
     /// The options of the cluster, whatever this node's configuration says.
     #[must_use]
     pub fn options_in_force(&self) -> ClusterOptions {
-        self.shared.options_in_force()
+        self.configuration.options_in_force()
     }
 
     /// What this node's configuration would change in the cluster, one phrase each.
     #[must_use]
     pub fn pending_changes(&self) -> Vec<String> {
-        self.shared.pending_changes()
+        self.configuration.pending_changes()
     }
 
     /// The memory limit in bytes, which clients may have changed.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.shared.memory_bytes.load(Ordering::Relaxed)
+        self.memory.limit_bytes()
     }
 
     /// The log level, which clients may have changed.
     #[must_use]
     pub fn verbosity(&self) -> u8 {
-        self.shared.verbosity.load(Ordering::Relaxed)
+        self.verbosity.level()
     }
 
     /// The lowest memory limit, in bytes.
     #[must_use]
     pub fn memory_min(&self) -> u64 {
-        self.shared.store.memory_min()
+        self.store.memory_min()
     }
 
     /// Changes the memory limit, in bytes.
     pub fn limit_memory(&self, bytes: u64) {
-        self.shared.limit_memory(bytes);
+        self.memory.limit(bytes);
     }
 
     /// Changes the rate limits, also for connected clients.
     pub fn set_rate_limits(&self, requests_per_s: RequestsPerS) {
-        self.shared.rates.set(requests_per_s);
+        self.rates.set(requests_per_s);
     }
 
     /// Changes the log level, unless `RUST_LOG` decides.
     pub fn set_verbosity(&self, level: u8) {
-        self.shared.set_verbosity(level);
+        self.verbosity.set(level);
     }
 
     /// Changes the time from which on a request is slow.
     pub fn set_slow_request_ms(&self, ms: u64) {
-        self.shared.slow_log.set_threshold(ms);
+        self.stats.slow_log.set_threshold(ms);
+    }
+
+    /// The cluster as this node sees it, with the reports of all members that answer within a second.
+    pub async fn cluster_report(&self) -> ClusterReport {
+        self.statistics.cluster_report(self.grace).await
+    }
+
+    /// Where a key lives, and what each of its owners has.
+    pub async fn key_report(&self, key: &[u8]) -> KeyReport {
+        self.statistics.key_report(key).await
+    }
+
+    /// The owners of slots that are evenly spaced over the ring.
+    #[must_use]
+    pub fn ring_map(&self) -> RingMap {
+        self.statistics.ring_map()
     }
 
     /// The node's metrics, in Prometheus' text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        metrics::render(&self.shared, self.shared.now())
+        metrics::render(&self.statistics, self.clock.now())
     }
 
     /// Pauses slot transfers to other nodes, and logs who asked for it. Returns their state, or
@@ -258,13 +325,13 @@ impl NodeStatus {
     /// The state of slot transfers to other nodes. None without a cluster.
     #[must_use]
     pub fn transfers(&self) -> Option<&Transfers> {
-        self.shared.transfers()
+        self.is_joinable.then_some(&self.repairs.transfers)
     }
 
     /// The running slot transfers to other nodes, with the names of both ends.
     #[must_use]
     pub fn transfer_reports(&self) -> Vec<TransferReport> {
-        node_report::transfers(&self.shared.cluster)
+        node_report::transfers(&self.statistics)
     }
 
     /// Asks the node to hand over all its slots and then stop, and logs who asked for it.
@@ -285,8 +352,8 @@ impl NodeStatus {
     /// follow within seconds. Returns false if this node misses no such node.
     #[must_use]
     pub fn dismiss(&self, name: &str, by: &dyn fmt::Display) -> bool {
-        let now_ms = self.shared.unix_ms();
-        let was_missed = self.shared.cluster.departures.locked().dismiss(name, now_ms);
+        let now_ms = self.cluster_clock.unix_ms();
+        let was_missed = self.departures.locked().dismiss(name, now_ms);
         if was_missed {
             info!(node = name, "node {name} was dismissed by {by}");
         }
@@ -311,5 +378,11 @@ impl NodeStatus {
             Some(draining) => draining.wait_for_outcome(timeout).await,
             None => None,
         }
+    }
+}
+
+impl fmt::Debug for NodeStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeStatus").finish_non_exhaustive()
     }
 }

@@ -1,29 +1,29 @@
 //! `stats cluster`: the cluster as this node sees it.
 
-use super::report::StatsWriter;
 use super::slots::SlotSummary;
-use crate::peers::ClusterPeers;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use ringcached_cluster::{ClusterView, Member, NodeInfo};
+use ringcached_frontend::StatsWriter;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::DropReason;
-use std::sync::atomic::Ordering;
 
-pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
-    report.yes_no("cluster", shared.joinable_cluster().is_some());
-    let Some(cluster) = shared.joinable_cluster() else { return };
-    let overview = cluster.overview();
+pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
+    report.yes_no("cluster", statistics.is_joinable);
+    if !statistics.is_joinable {
+        return;
+    }
+    let overview = statistics.overviews.last();
     let Some(me) = &overview.info else { return };
-    let mut reader = shared.view.reader();
+    let mut reader = statistics.view.reader();
     let view = reader.view();
-    report.stat("cluster_name", &shared.settings.cluster_name);
+    report.stat("cluster_name", &statistics.settings.cluster_name);
     report.stat("copies", view.settings().copies);
     report.yes_no("strict_quorum", view.settings().strict_quorum);
-    report.stat("write_ack", cluster.write_ack);
-    report.stat("read_from", shared.settings.read_from);
-    report.stat("min_nodes_for_writes", shared.settings.min_nodes_for_writes);
-    report.yes_no("takes_writes", !cluster.lacks_write_quorum.load(Ordering::Relaxed));
+    report.stat("write_ack", statistics.write_ack);
+    report.stat("read_from", statistics.settings.read_from);
+    report.stat("min_nodes_for_writes", statistics.settings.min_nodes_for_writes);
+    report.yes_no("takes_writes", !statistics.authority.lacks_write_quorum());
     report.stat("name", &me.name);
     report.stat("node_id", me.node);
     report.stat("admin", me.admin.map_or_else(String::new, |admin| admin.to_string()));
@@ -33,46 +33,49 @@ pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'
     report.stat("ring_phase_waits_for", overview.phase_waits_for.join(","));
     report.stat("waits_for", overview.waits_for.join(","));
     report.stat("join_troubles", overview.join_troubles.join("; "));
-    report.stat("flush_floor", shared.store.flush_floor(now).0);
+    report.stat("flush_floor", statistics.store.flush_floor(now).0);
     report.stat("view", view.fingerprint());
-    reads(shared, report);
+    reads(statistics, report);
     slots(view, report);
-    let (opened, skipped_reads) = cluster.breakers.counts();
+    let (opened, skipped_reads) = statistics.peers.breakers().counts();
     report.stat("breakers_opened", opened);
     report.stat("reads_past_breakers", skipped_reads);
-    let sent = cluster.sent_bytes();
+    let sent = statistics.peers.sent_bytes();
     report.stat("bytes_sent_in_zone", sent.in_zone);
     report.stat("bytes_sent_across_zones", sent.across_zones);
-    let (items, bytes) = cluster.transfers.counts();
+    let (items, bytes) = statistics.repairs.transfers.counts();
     report.stat("moved_items", items);
     report.stat("moved_bytes", bytes);
-    report.stat("move_limit", shared.settings.move_limit);
-    report.stat("move_bytes_per_s", cluster.transfers.bytes_per_s().unwrap_or(0));
-    report.yes_no("moves_paused", cluster.transfers.is_paused());
-    let syncs = cluster.sync_counters.counts();
+    report.stat("move_limit", statistics.settings.move_limit);
+    report.stat("move_bytes_per_s", statistics.repairs.transfers.bytes_per_s().unwrap_or(0));
+    report.yes_no("moves_paused", statistics.repairs.transfers.is_paused());
+    let syncs = statistics.repairs.sync_counters.counts();
     report.stat("slots_compared", syncs.slots_compared);
     report.stat("slots_differing", syncs.slots_differing);
     report.stat("items_repaired", syncs.items_repaired);
     for reason in DropReason::ALL {
-        report.stat(format_args!("items_dropped_{}", reason.name()), shared.store.dropped(reason));
+        report.stat(
+            format_args!("items_dropped_{}", reason.name()),
+            statistics.store.dropped(reason),
+        );
     }
-    report.stat("slots_hidden", cluster.purges.hidden_slots());
+    report.stat("slots_hidden", statistics.repairs.purges.hidden_slots());
     let others = || overview.members.iter().filter(|&(node, _)| node != me.node);
     report.stat("members", others().count() + 1);
     node_info(me, report);
     report.stat(format_args!("{}:health", me.node), "alive");
     for (node, member) in others() {
-        peer_stats(node, member, cluster, report);
+        peer_stats(node, member, statistics, report);
     }
-    for (node, ahead_ms) in cluster.wall_clocks.ahead_ms(me.node) {
+    for (node, ahead_ms) in statistics.peers.wall_clocks().ahead_ms(me.node) {
         report.stat(format_args!("{node}:clock_ahead_ms"), ahead_ms);
     }
 }
 
 /// Reports where requests were executed, and reads that the primary did not answer alone.
-fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let sums = shared.sums();
-    let for_peers = shared.sums_for_peers();
+fn reads(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let sums = statistics.requests.sums();
+    let for_peers = statistics.requests.sums_for_peers();
     let own = sums.requests().saturating_sub(sums.requests_forwarded);
     report.stat("requests_executed_for_clients", own);
     report.stat("requests_executed_for_nodes", for_peers.requests());
@@ -82,8 +85,8 @@ fn reads(shared: &Shared, report: &mut StatsWriter<'_>) {
     report.stat("reads_forwarded", sums.reads_forwarded);
     report.stat("reads_revalidated", sums.reads_revalidated);
     report.stat("reads_past_primary", sums.reads_past_primary);
-    report.stat("mirrors", shared.mirrors.count());
-    report.stat("mirror_bytes", shared.mirror_bytes());
+    report.stat("mirrors", statistics.mirrors.count());
+    report.stat("mirror_bytes", statistics.memory.mirror_bytes());
     report.stat("mirror_invalidations", sums.mirror_invalidations);
     report.stat("reads_hedged", sums.reads_hedged);
     report.stat("requests_without_owner", sums.requests_without_owner);
@@ -105,13 +108,18 @@ fn slots(view: &ClusterView, report: &mut StatsWriter<'_>) {
     }
 }
 
-fn peer_stats(node: NodeId, member: &Member, cluster: &ClusterPeers, report: &mut StatsWriter<'_>) {
+fn peer_stats(
+    node: NodeId,
+    member: &Member,
+    statistics: &Statistics,
+    report: &mut StatsWriter<'_>,
+) {
     match member.info.as_ref() {
         Some(info) => node_info(info, report),
         None => report.stat(format_args!("{node}:generation"), member.generation),
     }
     let health = member.liveness.name();
-    let peer = cluster.peers.get(node);
+    let peer = statistics.peers.get(node);
     report.stat(format_args!("{node}:health"), health);
     let linked = peer.as_ref().is_some_and(|peer| peer.is_linked());
     report.yes_no(format_args!("{node}:linked"), linked);
@@ -120,9 +128,9 @@ fn peer_stats(node: NodeId, member: &Member, cluster: &ClusterPeers, report: &mu
     let bulk = peer.as_ref().is_some_and(|peer| peer.has_bulk_link());
     report.yes_no(format_args!("{node}:bulk"), bulk);
     report.stat(format_args!("{node}:calls"), peer.map_or(0, |peer| peer.calls()));
-    let breaker = if cluster.breakers.is_open(node) { "open" } else { "closed" };
+    let breaker = if statistics.peers.breakers().is_open(node) { "open" } else { "closed" };
     report.stat(format_args!("{node}:breaker"), breaker);
-    report.stat(format_args!("{node}:stale_slots"), cluster.stale.count(node));
+    report.stat(format_args!("{node}:stale_slots"), statistics.repairs.stale.count(node));
 }
 
 /// Reports the info that a node has announced.

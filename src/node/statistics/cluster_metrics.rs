@@ -2,8 +2,7 @@
 
 use super::metrics::{count, set};
 use super::slots::{SlotSummary, fair_share};
-use crate::peers::ClusterPeers;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge};
 use ringcached_cluster::{Member, NodeInfo, RingPhase};
 use ringcached_ring::NodeId;
@@ -11,23 +10,23 @@ use ringcached_store::DropReason;
 use ringcached_sync::Locked;
 
 /// Records these metrics for one scrape.
-pub(super) fn record(shared: &Shared, cluster: &ClusterPeers) {
-    slots(shared, cluster);
-    reads(shared);
-    traffic(cluster);
-    failovers(cluster);
-    ring_change(cluster);
-    transfers(shared, cluster);
-    members(cluster);
+pub(super) fn record(statistics: &Statistics) {
+    slots(statistics);
+    reads(statistics);
+    traffic(statistics);
+    failovers(statistics);
+    ring_change(statistics);
+    transfers(statistics);
+    members(statistics);
     count(
         "ringcached_peers_refused_total",
         "Connections and gossip packets refused, for example from nodes with the wrong secret",
-        shared.refusals.count(),
+        statistics.refusals.count(),
     );
 }
 
-fn slots(shared: &Shared, cluster: &ClusterPeers) {
-    let mut reader = shared.view.reader();
+fn slots(statistics: &Statistics) {
+    let mut reader = statistics.view.reader();
     let view = reader.view();
     let summary = SlotSummary::of(view);
     set("ringcached_slots", "Slots in the hash ring", summary.slots.into());
@@ -41,21 +40,21 @@ fn slots(shared: &Shared, cluster: &ClusterPeers) {
         "Slots with no live copy, whose keys miss",
         summary.without_copy.into(),
     );
-    let me = view.roster().index_of(cluster.me);
+    let me = view.roster().index_of(statistics.me);
     let (primary, all) = me.map_or((0, 0), |me| summary.owned[usize::from(me)]);
     let name = "ringcached_slots_owned";
     describe_gauge!(name, "Slots that this node owns, by role");
     gauge!(name, "role" => "primary").set(primary);
     gauge!(name, "role" => "any").set(all);
-    let fair = fair_share(cluster.me, view, &cluster.overview());
+    let fair = fair_share(statistics.me, view, &statistics.overviews.last());
     let name = "ringcached_slots_fair";
     describe_gauge!(name, "This node's fair share of the slots according to its weight, by role");
     gauge!(name, "role" => "primary").set(fair.primaries * f64::from(summary.slots));
     gauge!(name, "role" => "any").set(fair.copies * f64::from(summary.slots));
 }
 
-fn reads(shared: &Shared) {
-    let [clients, _] = shared.totals();
+fn reads(statistics: &Statistics) {
+    let [clients, _] = statistics.requests.totals();
     let name = "ringcached_reads_from_copies_total";
     describe_counter!(name, "Reads that this node answered although it is not their primary");
     counter!(name, "copy" => "replica").absolute(clients.reads_from_replica);
@@ -75,24 +74,28 @@ fn reads(shared: &Shared) {
         "Invalidations that writes on this node sent to mirrors on other nodes",
         clients.mirror_invalidations,
     );
-    set("ringcached_mirrors", "Hot items that this node mirrors", shared.mirrors.count() as f64);
+    set(
+        "ringcached_mirrors",
+        "Hot items that this node mirrors",
+        statistics.mirrors.count() as f64,
+    );
     set(
         "ringcached_mirror_bytes",
         "Memory used for mirrors, which counts towards the memory limit",
-        shared.mirror_bytes() as f64,
+        statistics.memory.mirror_bytes() as f64,
     );
 }
 
-fn traffic(cluster: &ClusterPeers) {
-    let sent = cluster.sent_bytes();
+fn traffic(statistics: &Statistics) {
+    let sent = statistics.peers.sent_bytes();
     let name = "ringcached_link_sent_bytes_total";
     describe_counter!(name, "Bytes sent to other nodes, by whether they are in this node's zone");
     counter!(name, "to" => "same_zone").absolute(sent.in_zone);
     counter!(name, "to" => "other_zone").absolute(sent.across_zones);
 }
 
-fn failovers(cluster: &ClusterPeers) {
-    let (failovers, last_wait) = cluster.failovers.counts();
+fn failovers(statistics: &Statistics) {
+    let (failovers, last_wait) = statistics.failovers.counts();
     count(
         "ringcached_failovers_total",
         "Failovers in which this node took over slots from a failed or stopped node",
@@ -106,12 +109,12 @@ fn failovers(cluster: &ClusterPeers) {
     set(
         "ringcached_slots_in_failover",
         "Slots that this node is still taking over from failed nodes, whose requests are waiting",
-        cluster.held_back.snapshot().len().into(),
+        statistics.authority.held_back().len().into(),
     );
 }
 
-fn ring_change(cluster: &ClusterPeers) {
-    let current = cluster.overview().ring_phase();
+fn ring_change(statistics: &Statistics) {
+    let current = statistics.overviews.last().ring_phase();
     set(
         "ringcached_ring_changing",
         "Whether a ring change is in progress",
@@ -122,7 +125,8 @@ fn ring_change(cluster: &ClusterPeers) {
     for phase in RingPhase::ALL {
         gauge!(name, "phase" => phase.to_string()).set(u8::from(current == Some(phase)));
     }
-    let shares_done = cluster.transfers.progress().into_iter().map(|transfer| transfer.share_done);
+    let shares_done =
+        statistics.repairs.transfers.progress().into_iter().map(|transfer| transfer.share_done);
     set(
         "ringcached_transfer_progress_ratio",
         "Progress of this node's slowest outgoing transfer, from 0 to 1; 1 if there is none",
@@ -130,8 +134,8 @@ fn ring_change(cluster: &ClusterPeers) {
     );
 }
 
-fn transfers(shared: &Shared, cluster: &ClusterPeers) {
-    let (items, bytes) = cluster.transfers.counts();
+fn transfers(statistics: &Statistics) {
+    let (items, bytes) = statistics.repairs.transfers.counts();
     count(
         "ringcached_transferred_items_total",
         "Items sent to other nodes for rebalancing and repair",
@@ -142,15 +146,15 @@ fn transfers(shared: &Shared, cluster: &ClusterPeers) {
         "Bytes sent to other nodes for rebalancing and repair",
         bytes,
     );
-    let (opened, _) = cluster.breakers.counts();
+    let (opened, _) = statistics.peers.breakers().counts();
     count(
         "ringcached_breakers_opened_total",
         "Times a circuit breaker opened because another node did not answer reads",
         opened,
     );
-    let is_paused = u8::from(cluster.transfers.is_paused());
+    let is_paused = u8::from(statistics.repairs.transfers.is_paused());
     set("ringcached_transfers_paused", "Whether transfers are paused", is_paused.into());
-    let syncs = cluster.sync_counters.counts();
+    let syncs = statistics.repairs.sync_counters.counts();
     let compared = syncs.slots_compared;
     let differing = syncs.slots_differing;
     count("ringcached_slots_compared_total", "Slots compared with other owners", compared);
@@ -166,17 +170,17 @@ fn transfers(shared: &Shared, cluster: &ClusterPeers) {
         "Items dropped because they may have been overwritten while this node was away, or in a remote"
     );
     for reason in DropReason::ALL {
-        counter!(name, "reason" => reason.name()).absolute(shared.store.dropped(reason));
+        counter!(name, "reason" => reason.name()).absolute(statistics.store.dropped(reason));
     }
-    counter!(name, "reason" => "remote").absolute(cluster.purges.dropped_for_remotes());
+    counter!(name, "reason" => "remote").absolute(statistics.repairs.purges.dropped_for_remotes());
     set(
         "ringcached_slots_hidden",
         "Slots whose older items miss until a node that is down returns",
-        cluster.purges.hidden_slots() as f64,
+        statistics.repairs.purges.hidden_slots() as f64,
     );
 }
 
-fn members(cluster: &ClusterPeers) {
+fn members(statistics: &Statistics) {
     describe_gauge!(
         "ringcached_member_up",
         "Whether this node can reach a member, including itself; a dead one stays at 0 until it is \
@@ -201,18 +205,19 @@ fn members(cluster: &ClusterPeers) {
         "ringcached_peer_breaker_open",
         "Whether the circuit breaker for another node is open, so that reads skip it"
     );
-    let overview = cluster.overview();
+    let overview = statistics.overviews.last();
     let Some(me) = &overview.info else { return };
     member(me, "alive", true);
     for (node, other) in overview.members.iter().filter(|&(node, _)| node != me.node) {
         let name = overview.members.name(node);
-        peer(node, &name, other, cluster);
+        peer(node, &name, other, statistics);
     }
-    for dead in cluster.departures.locked().dead().filter(|it| !overview.is_up(NodeId(it.node_id)))
+    for dead in
+        statistics.departures.locked().dead().filter(|it| !overview.is_up(NodeId(it.node_id)))
     {
         gauge!("ringcached_member_up", "member" => dead.name.clone()).set(0);
     }
-    for (node, ahead_ms) in cluster.wall_clocks.ahead_ms(me.node) {
+    for (node, ahead_ms) in statistics.peers.wall_clocks().ahead_ms(me.node) {
         gauge!("ringcached_member_clock_ahead_seconds", "member" => overview.name(node))
             .set(ahead_ms as f64 / 1000.0);
     }
@@ -231,9 +236,9 @@ fn member(info: &NodeInfo, health: &'static str, is_up: bool) {
     gauge!("ringcached_member_info", labels).set(1.0);
 }
 
-fn peer(node: NodeId, name: &str, other: &Member, cluster: &ClusterPeers) {
+fn peer(node: NodeId, name: &str, other: &Member, statistics: &Statistics) {
     let health = other.liveness.name();
-    let peer = cluster.peers.get(node);
+    let peer = statistics.peers.get(node);
     let is_linked = peer.as_ref().is_some_and(|peer| peer.is_linked());
     if let Some(info) = &other.info {
         member(info, health, other.is_live() && is_linked);
@@ -246,20 +251,21 @@ fn peer(node: NodeId, name: &str, other: &Member, cluster: &ClusterPeers) {
         gauge!("ringcached_peer_round_trip_seconds", labels()).set(peer.round_trip());
         gauge!("ringcached_peer_calls", labels()).set(peer.calls() as f64);
     }
-    gauge!("ringcached_peer_stale_slots", labels()).set(cluster.stale.count(node));
-    let is_open = cluster.breakers.is_open(node);
+    gauge!("ringcached_peer_stale_slots", labels()).set(statistics.repairs.stale.count(node));
+    let is_open = statistics.peers.breakers().is_open(node);
     gauge!("ringcached_peer_breaker_open", labels()).set(u8::from(is_open));
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::render;
     use super::*;
-    use crate::peers::overview::ClusterOverview;
-    use crate::peers::transfers::TransferProgress;
-    use crate::test_nodes::{START_MS, node_of};
+    use crate::statistics::metrics::render;
+    use crate::tests::node_of;
+    use ringcached_calls::ClusterOverview;
     use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, NodeState};
     use ringcached_protocol::item::Version;
+    use ringcached_replication::TransferProgress;
+    use ringcached_replication::testing::START_MS;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
     use std::time::Duration;
@@ -291,15 +297,15 @@ mod tests {
     #[test]
     fn a_scrape_among_a_hundred_nodes_is_small() {
         let me = NodeId(0);
-        let shared = node_of(&[me, NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
-        let cluster = &shared.cluster;
+        let node = node_of(&[me, NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        let parts = &node.replication;
         let mut overview = ClusterOverview { info: Some(info(me)), ..ClusterOverview::default() };
         for node in 1..100 {
             let event = MemberEvent::NodeInfo(info(NodeId(node)));
             drop(overview.members.apply(&event, Duration::ZERO));
         }
-        cluster.overviews.set(overview);
-        let text = render(&shared, shared.now());
+        parts.overviews.set(overview);
+        let text = render(&node.statistics, parts.clock.now());
         assert_eq!(text.matches("ringcached_member_info{").count(), 100);
         assert!(text.len() < 1_000_000, "{} bytes", text.len());
     }
@@ -313,11 +319,11 @@ mod tests {
     #[test]
     fn a_ring_change_shows_its_phase_and_progress() {
         let me = NodeId(0);
-        let shared = node_of(&[me, NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
-        let cluster = &shared.cluster;
+        let node = node_of(&[me, NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        let parts = &node.replication;
         let show = |phase| {
-            cluster.overviews.set(ClusterOverview { phase, ..ClusterOverview::default() });
-            let text = render(&shared, shared.now());
+            parts.overviews.set(ClusterOverview { phase, ..ClusterOverview::default() });
+            let text = render(&node.statistics, parts.clock.now());
             let phases =
                 RingPhase::ALL.map(|phase| format!("ringcached_ring_phase{{phase=\"{phase}\"}}"));
             let progress = value(&text, "ringcached_transfer_progress_ratio");
@@ -328,7 +334,7 @@ mod tests {
             share_done,
             ..TransferProgress::new(NodeId(to), 9)
         };
-        cluster.transfers.begin([progress(1, 0.25), progress(2, 0.5)].into_iter());
+        parts.repairs.transfers.begin([progress(1, 0.25), progress(2, 0.5)].into_iter());
         assert_eq!(show(Some(RingPhase::Fill)), ["0 0 1 0 0", "0.25"]);
     }
 
@@ -336,15 +342,15 @@ mod tests {
     fn the_fair_number_of_slots_follows_the_weights() {
         let me = NodeId(0);
         let other = NodeId(1);
-        let shared = node_of(&[me, other], &Arc::new(AtomicU64::new(START_MS)));
-        let cluster = &shared.cluster;
+        let node = node_of(&[me, other], &Arc::new(AtomicU64::new(START_MS)));
+        let parts = &node.replication;
         let mut overview = ClusterOverview { info: Some(info(me)), ..ClusterOverview::default() };
         // The last node is on no ring yet.
         for info in [NodeInfo { weight: 3, ..info(other) }, info(NodeId(2))] {
             drop(overview.members.apply(&MemberEvent::NodeInfo(info), Duration::ZERO));
         }
-        cluster.overviews.set(overview);
-        let text = render(&shared, shared.now());
+        parts.overviews.set(overview);
+        let text = render(&node.statistics, parts.clock.now());
         let slots: u32 = value(&text, "ringcached_slots").parse().unwrap();
         let fair =
             ["primary", "any"].map(|role| format!("ringcached_slots_fair{{role=\"{role}\"}}"));

@@ -1,15 +1,15 @@
 //! The metrics of the simulated caches. They are counters, so that a query can choose its own window.
 
 use super::metrics::set;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use metrics::{counter, describe_counter};
 use ringcached_report::SizingScenario;
 
 const MISSES: &str = "ringcached_forecast_misses_total";
 const UNKNOWN_HITS: &str = "ringcached_forecast_unknown_hits_total";
 
-pub(super) fn record(shared: &Shared) {
-    let results = shared.forecast.results();
+pub(super) fn record(statistics: &Statistics) {
+    let results = statistics.forecast.results();
     set(
         "ringcached_forecast_sampled_ratio",
         "Share of this node's keys that the forecast simulates",

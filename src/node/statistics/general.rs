@@ -1,32 +1,30 @@
 //! `stats`
 
-use super::report::StatsWriter;
 use super::usage::Cpu;
-use crate::observe::connections::ConnectionCount;
-use crate::rate_limit::RequestsPerS;
-use crate::settings::VERSION;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
+use ringcached_access::RequestsPerS;
+use ringcached_frontend::{StatsWriter, VERSION};
 use ringcached_protocol::item::Timestamp;
 use ringcached_store::StoreStats;
-use std::sync::atomic::Ordering;
+use ringcached_telemetry::ConnectionCount;
 
 /// Writes the general statistics. Connections and items are counted only once, since that takes
 /// work. Values that appear in several places thus agree.
-pub(super) fn report(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
-    let count = shared.connection_count();
-    let figures = shared.store.stats();
-    process(shared, now, report);
-    connections(shared, &count, report);
-    requests(shared, &figures, report);
-    bounds(shared, &count, &figures, report);
-    log(shared, &count, report);
+pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
+    let count = statistics.connection_count();
+    let figures = statistics.store.stats();
+    process(statistics, now, report);
+    connections(statistics, &count, report);
+    requests(statistics, &figures, report);
+    bounds(statistics, &count, &figures, report);
+    log(statistics, &count, report);
     items(&figures, report);
 }
 
-fn process(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
+fn process(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
     let cpu = Cpu::so_far();
     report.stat("pid", std::process::id());
-    report.stat("uptime", shared.uptime_s(now));
+    report.stat("uptime", statistics.clock.uptime_s(now));
     report.stat("time", now.unix_s());
     report.stat("version", VERSION);
     report.stat("libevent", "none");
@@ -35,8 +33,8 @@ fn process(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
     report.stat("rusage_system", cpu.system());
 }
 
-fn connections(shared: &Shared, count: &ConnectionCount, report: &mut StatsWriter<'_>) {
-    report.stat("max_connections", shared.settings.connections_max);
+fn connections(statistics: &Statistics, count: &ConnectionCount, report: &mut StatsWriter<'_>) {
+    report.stat("max_connections", statistics.settings.connections_max);
     report.stat("curr_connections", count.current);
     report.stat("total_connections", count.total);
     report.stat("rejected_connections", count.rejected);
@@ -49,8 +47,8 @@ fn connections(shared: &Shared, count: &ConnectionCount, report: &mut StatsWrite
     report.stat("reserved_fds", 0);
 }
 
-fn requests(shared: &Shared, figures: &StoreStats, report: &mut StatsWriter<'_>) {
-    let sums = shared.sums().as_in_memcached();
+fn requests(statistics: &Statistics, figures: &StoreStats, report: &mut StatsWriter<'_>) {
+    let sums = statistics.requests.sums().as_in_memcached();
     report.stat("cmd_get", sums.cmd_get);
     report.stat("cmd_set", sums.cmd_set);
     report.stat("cmd_flush", sums.cmd_flush);
@@ -75,10 +73,12 @@ fn requests(shared: &Shared, figures: &StoreStats, report: &mut StatsWriter<'_>)
     report.stat("store_no_memory", sums.store_no_memory);
     report.stat("auth_cmds", sums.auth_cmds);
     report.stat("auth_errors", sums.auth_errors);
-    if shared.rates.requests_per_s() != RequestsPerS::default() || shared.settings.users.is_some() {
+    if statistics.rates.requests_per_s() != RequestsPerS::default()
+        || statistics.settings.users.is_some()
+    {
         report.stat("rate_limited", sums.rate_limited);
     }
-    if shared.settings.users.is_some() {
+    if statistics.settings.users.is_some() {
         report.stat("requests_denied", sums.requests_denied);
     }
     report.stat("bytes_read", sums.bytes_read);
@@ -86,18 +86,18 @@ fn requests(shared: &Shared, figures: &StoreStats, report: &mut StatsWriter<'_>)
 }
 
 fn bounds(
-    shared: &Shared,
+    statistics: &Statistics,
     count: &ConnectionCount,
     figures: &StoreStats,
     report: &mut StatsWriter<'_>,
 ) {
-    report.stat("limit_maxbytes", shared.memory_bytes.load(Ordering::Relaxed));
+    report.stat("limit_maxbytes", statistics.memory.limit_bytes());
     report.stat("accepting_conns", u8::from(count.accepting));
     report.stat("listen_disabled_num", count.listening_paused);
     report.stat("time_in_listen_disabled_us", count.listening_paused_us);
-    report.stat("threads", shared.settings.threads);
+    report.stat("threads", statistics.settings.threads);
     report.stat("conn_yields", count.yields);
-    if shared.settings.idle_timeout_s > 0 {
+    if statistics.settings.idle_timeout_s > 0 {
         report.stat("idle_kicks", count.idle_kicks);
     }
     // The smallest power of two that holds the index, in words of eight bytes.
@@ -113,8 +113,8 @@ fn bounds(
     );
 }
 
-fn log(shared: &Shared, count: &ConnectionCount, report: &mut StatsWriter<'_>) {
-    let watch = shared.watch.count();
+fn log(statistics: &Statistics, count: &ConnectionCount, report: &mut StatsWriter<'_>) {
+    let watch = statistics.watch.count();
     report.stat("log_worker_dropped", 0);
     report.stat("log_worker_written", watch.sent + watch.skipped);
     report.stat("log_watcher_skipped", watch.skipped);

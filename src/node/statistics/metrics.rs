@@ -3,46 +3,45 @@
 //! Nothing is recorded for metrics while requests are served. Each scrape reads the node's counters
 //! and its view of the cluster, so a node that has left the cluster leaves no series behind.
 
+use super::cluster_metrics;
+use super::forecast_metrics;
+use super::namespaces;
+use super::remote_metrics;
 use super::usage::{Cpu, resident_bytes};
-use super::{cluster_metrics, forecast_metrics, namespaces, remote_metrics};
-use crate::observe::connections::ConnectionCount;
-use crate::observe::counters::Sums;
-use crate::observe::failures::failed_requests;
-use crate::observe::hot_keys::heaviest;
-use crate::observe::latency::CommandLatencies;
-use crate::settings::{BUILD, VERSION};
-use crate::shared::Shared;
+use crate::settings::BUILD;
+use crate::statistics::Statistics;
 use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use metrics_exporter_prometheus::formatting::{
     sanitize_label_value, write_help_line, write_type_line,
 };
+use ringcached_frontend::VERSION;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::LATENCY_BOUNDS_US;
 use ringcached_store::StoreStats;
+use ringcached_telemetry::{CommandLatencies, ConnectionCount, Sums, failed_requests, heaviest};
 use std::fmt::Write;
-use std::sync::atomic::Ordering;
 
 /// Renders all metrics.
-pub(crate) fn render(shared: &Shared, now: Timestamp) -> String {
+pub(crate) fn render(statistics: &Statistics, now: Timestamp) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
-        process(shared, now);
-        requests(shared, now);
-        let open = shared.connection_count();
-        let stored = shared.store.stats();
-        forecast_metrics::record(shared);
-        connections(shared, &open);
+        process(statistics, now);
+        requests(statistics, now);
+        let open = statistics.connection_count();
+        let stored = statistics.store.stats();
+        forecast_metrics::record(statistics);
+        connections(statistics, &open);
         items(&stored);
-        memory(shared, &open, &stored);
-        namespaces::record(shared);
-        remote_metrics::record(shared);
-        if let Some(cluster) = shared.joinable_cluster() {
-            cluster_metrics::record(shared, cluster);
+        memory(statistics, &open, &stored);
+        namespaces::record(statistics);
+        remote_metrics::record(statistics);
+        if statistics.is_joinable {
+            cluster_metrics::record(statistics);
         }
     });
     let mut text = recorder.handle().render();
-    latencies(shared, &mut text);
+    latencies(statistics, &mut text);
     text
 }
 
@@ -58,7 +57,7 @@ pub(super) fn set(name: &'static str, help: &'static str, value: f64) {
     gauge!(name).set(value);
 }
 
-fn process(shared: &Shared, now: Timestamp) {
+fn process(statistics: &Statistics, now: Timestamp) {
     describe_gauge!("ringcached_build_info", "Version of the node; always 1");
     gauge!(
         "ringcached_build_info",
@@ -66,11 +65,15 @@ fn process(shared: &Shared, now: Timestamp) {
         "memcached_version" => VERSION
     )
     .set(1.0);
-    set("ringcached_uptime_seconds", "Time since the node started", shared.uptime_s(now) as f64);
+    set(
+        "ringcached_uptime_seconds",
+        "Time since the node started",
+        statistics.clock.uptime_s(now) as f64,
+    );
     set(
         "ringcached_stalled_ratio",
         "Share of the last ten seconds in which the process did not get to run",
-        shared.delays.stalled_share(now),
+        statistics.delays.stalled_share(now),
     );
     describe_counter!("process_cpu_seconds_total", "CPU time used by the process");
     // The exporter's counters are whole numbers.
@@ -80,8 +83,8 @@ fn process(shared: &Shared, now: Timestamp) {
     }
 }
 
-fn requests(shared: &Shared, now: Timestamp) {
-    let [clients, peers] = shared.totals();
+fn requests(statistics: &Statistics, now: Timestamp) {
+    let [clients, peers] = statistics.requests.totals();
     let name = "ringcached_requests_total";
     describe_counter!(
         name,
@@ -126,7 +129,7 @@ fn requests(shared: &Shared, now: Timestamp) {
         clients.reads_hedged,
     );
     count("ringcached_flushes_total", "Times a client flushed the cache", clients.flushes);
-    let hottest = heaviest(&shared.hot_keys, 1, now).keys.into_iter().next();
+    let hottest = heaviest(&statistics.requests.hot_keys, 1, now).keys.into_iter().next();
     set(
         "ringcached_hottest_key_requests_per_second",
         "Request rate of the hottest key on this node; `ringcached hotkeys` names it",
@@ -146,9 +149,9 @@ fn failures(clients: &Sums) {
     }
 }
 
-fn connections(shared: &Shared, open: &ConnectionCount) {
+fn connections(statistics: &Statistics, open: &ConnectionCount) {
     set("ringcached_connections", "Open client connections", open.current as f64);
-    let max = shared.settings.connections_max as f64;
+    let max = statistics.settings.connections_max as f64;
     set("ringcached_connections_max", "Maximum number of client connections", max);
     count("ringcached_connections_accepted_total", "Accepted client connections", open.total);
     count(
@@ -176,9 +179,9 @@ fn connections(shared: &Shared, open: &ConnectionCount) {
     }
 }
 
-fn memory(shared: &Shared, open: &ConnectionCount, stored: &StoreStats) {
-    let items = (stored.memory, shared.memory_bytes.load(Ordering::Relaxed));
-    let buffers = (open.buffer_bytes, shared.settings.buffers_bytes as u64);
+fn memory(statistics: &Statistics, open: &ConnectionCount, stored: &StoreStats) {
+    let items = (stored.memory, statistics.memory.limit_bytes());
+    let buffers = (open.buffer_bytes, statistics.settings.buffers_bytes as u64);
     let used = "ringcached_memory_used_bytes";
     let limit = "ringcached_memory_limit_bytes";
     describe_gauge!(
@@ -213,13 +216,15 @@ fn items(stats: &StoreStats) {
 
 /// Appends the latencies. The exporter can only count single observations, and these are counted
 /// already.
-fn latencies(shared: &Shared, text: &mut String) {
+fn latencies(statistics: &Statistics, text: &mut String) {
     let name = "ringcached_request_duration_seconds";
     let help = "Time from the arrival of a client's request to its reply, by command, and by \
                 whether other nodes took part";
     write_help_line(text, name, None, None, help);
     write_type_line(text, name, None, None, "histogram");
-    for CommandLatencies { command, path, sum } in CommandLatencies::all(&shared.latencies) {
+    for CommandLatencies { command, path, sum } in
+        CommandLatencies::all(&statistics.requests.latencies)
+    {
         let command = sanitize_label_value(command);
         let path = path.name();
         let labels = format!("command=\"{command}\",path=\"{path}\"");

@@ -4,47 +4,186 @@
 pub(crate) mod classes;
 pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
+mod cluster_report;
+pub(crate) mod connections;
 mod forecast_metrics;
 pub(crate) mod general;
 pub(crate) mod metrics;
 mod namespaces;
 pub(crate) mod node_report;
 mod remote_metrics;
-pub(crate) mod report;
 pub(crate) mod ring;
 pub(crate) mod settings;
 pub(crate) mod slots;
 pub(crate) mod usage;
 
-use crate::observe::hot_keys::heaviest;
-use crate::observe::latency::{COMMANDS, LatencySum, RequestPath};
-use crate::shared::Shared;
-use report::StatsWriter;
+use crate::settings::Settings;
+use crate::statistics::connections::ConnectionLines;
+use crate::wiring::NodeHost;
+use ringcached_access::RateLimits;
+use ringcached_calls::{OverviewCell, Peers};
+use ringcached_control::{
+    ClientRoster, ControlParts, Departures, FailoverCounters, Inspection, NodeConfiguration,
+};
+use ringcached_frontend::StatsWriter;
 use ringcached_protocol::item::Timestamp;
+use ringcached_remotes::Remotes;
+use ringcached_replication::{
+    Authority, ClusterClock, Flushes, Inspector, MemoryLimit, Mirrors, Namespaces, Repairs,
+    ReplicationParts, SharedView, WriteAck,
+};
+use ringcached_report::LargeKey;
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_sync::Published;
+use ringcached_telemetry::{
+    COMMANDS, Clock, ConnectionCount, Delays, ForecastExchange, LatencySum, Log, RecentCounters,
+    RefusalLog, RequestPath, RequestStats, Verbosity, Watchers, heaviest,
+};
+use std::sync::{Arc, Mutex};
 
 /// Keys in `stats hotkeys`, by each order.
 const HOT_KEYS_SHOWN: usize = 20;
 
+/// Reads the figures of every part, for `stats`, the metrics and the reports for operators. It hands
+/// none of the parts out.
+pub(crate) struct Statistics {
+    /// The counters of the last seconds, for rates.
+    recent: RecentCounters,
+    /// The largest values when the crawler looked for them last.
+    large_keys: Mutex<Vec<LargeKey>>,
+    connections: Option<ConnectionLines>,
+    address: Option<String>,
+    log: Option<Arc<Log>>,
+    requests: Arc<RequestStats>,
+    is_joinable: bool,
+    write_ack: WriteAck,
+    settings: Arc<Settings>,
+    verbosity: Arc<Verbosity>,
+    rates: Arc<RateLimits>,
+    refusals: Arc<RefusalLog>,
+    me: NodeId,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+    store: Arc<Store>,
+    view: SharedView,
+    namespaces: Arc<Namespaces>,
+    overviews: Arc<OverviewCell>,
+    peers: Arc<Peers>,
+    authority: Arc<Authority>,
+    repairs: Arc<Repairs>,
+    mirrors: Arc<Mirrors>,
+    memory: Arc<MemoryLimit>,
+    flushes: Arc<Flushes>,
+    remotes: Arc<Remotes>,
+    watch: Arc<Watchers>,
+    delays: Arc<Delays>,
+    forecast: Arc<ForecastExchange>,
+    configuration: Arc<NodeConfiguration>,
+    departures: Arc<Mutex<Departures>>,
+    roster: Published<ClientRoster>,
+    failovers: Arc<FailoverCounters>,
+    inspection: Inspection,
+}
+
+impl Statistics {
+    pub(crate) fn new(
+        parts: &ReplicationParts,
+        control: &ControlParts,
+        host: &NodeHost,
+        settings: &Arc<Settings>,
+        verbosity: &Arc<Verbosity>,
+        rates: &Arc<RateLimits>,
+        refusals: &Arc<RefusalLog>,
+    ) -> Self {
+        Self {
+            recent: RecentCounters::default(),
+            large_keys: Mutex::default(),
+            connections: host.connections.clone(),
+            address: host.address.clone(),
+            log: host.log.clone(),
+            requests: Arc::clone(&parts.telemetry.stats),
+            is_joinable: host.write_ack.is_some(),
+            write_ack: parts.config.write_ack,
+            settings: Arc::clone(settings),
+            verbosity: Arc::clone(verbosity),
+            rates: Arc::clone(rates),
+            refusals: Arc::clone(refusals),
+            me: parts.me,
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
+            store: Arc::clone(&parts.store),
+            view: parts.view.clone(),
+            namespaces: Arc::clone(&parts.namespaces),
+            overviews: Arc::clone(&parts.overviews),
+            peers: Arc::clone(&parts.peers),
+            authority: Arc::clone(&parts.authority),
+            repairs: Arc::clone(&parts.repairs),
+            mirrors: Arc::clone(&parts.mirrors),
+            memory: Arc::clone(&parts.memory),
+            flushes: Arc::clone(&parts.flushes),
+            remotes: Arc::clone(&parts.remotes),
+            watch: Arc::clone(&parts.telemetry.watch),
+            delays: Arc::clone(&parts.telemetry.delays),
+            forecast: Arc::clone(&parts.telemetry.forecast),
+            configuration: Arc::clone(&control.configuration),
+            departures: Arc::clone(&control.departures),
+            roster: control.roster.clone(),
+            failovers: Arc::clone(&control.failovers),
+            inspection: control.inspection.clone(),
+        }
+    }
+
+    /// Counts the connections, open and closed.
+    fn connection_count(&self) -> ConnectionCount {
+        let none = ConnectionCount { accepting: true, ..ConnectionCount::default() };
+        self.connections.as_ref().map_or(none, ConnectionLines::count)
+    }
+
+    /// The version and the entries of `config get cluster`.
+    pub(crate) fn discovery(&self) -> Option<(u32, String)> {
+        if self.is_joinable && !self.overviews.last().is_alone() {
+            let roster = self.roster.load();
+            let entries: Vec<String> =
+                roster.addresses.iter().map(|address| entry(address)).collect();
+            return Some((roster.version, entries.join(" ")));
+        }
+        Some((
+            ClientRoster::version_of(self.clock.started().unix_s()).max(1),
+            self.address.clone()?,
+        ))
+    }
+}
+
+impl Inspector for Statistics {
+    fn report(&self, key: Option<&[u8]>, now: Timestamp) -> Vec<u8> {
+        match key {
+            None => node_report::encode(&node_report::of_node(self, now)),
+            Some(key) => node_report::encode(&node_report::of_item(self, key, now)),
+        }
+    }
+}
+
 /// Reports a topic of `stats`; an empty topic gives the general statistics. Returns false if there
 /// is no such topic.
 pub(crate) fn report(
-    shared: &Shared,
+    statistics: &Statistics,
     own_connection: u64,
     topic: &[u8],
     now: Timestamp,
     report: &mut StatsWriter<'_>,
 ) -> bool {
     match topic {
-        b"" => general::report(shared, now, report),
-        b"settings" => settings::report(shared, report),
-        b"items" => classes::items(shared, now, report),
-        b"slabs" => classes::slabs(shared, report),
+        b"" => general::report(statistics, now, report),
+        b"settings" => settings::report(statistics, report),
+        b"items" => classes::items(statistics, now, report),
+        b"slabs" => classes::slabs(statistics, report),
         b"sizes" => report.stat("sizes_status", "disabled"),
-        b"cluster" => cluster::report(shared, now, report),
-        b"hotkeys" => hot_keys(shared, now, report),
-        b"latency" => latencies(shared, report),
-        b"ring" => ring::report(shared, report),
-        b"conns" => connections(shared, own_connection, report),
+        b"cluster" => cluster::report(statistics, now, report),
+        b"hotkeys" => hot_keys(statistics, now, report),
+        b"latency" => latencies(statistics, report),
+        b"ring" => ring::report(statistics, report),
+        b"conns" => connections(statistics, own_connection, report),
         // Values are in memory only, and there is no proxy.
         b"extstore" | b"proxy" | b"proxyfuncs" | b"proxybe" => {}
         _ => return false,
@@ -53,8 +192,8 @@ pub(crate) fn report(
 }
 
 /// Reports all connections; `own_connection` is the one that sent the request.
-fn connections(shared: &Shared, own_connection: u64, report: &mut StatsWriter<'_>) {
-    let Some(connections) = &shared.connections else { return };
+fn connections(statistics: &Statistics, own_connection: u64, report: &mut StatsWriter<'_>) {
+    let Some(connections) = &statistics.connections else { return };
     connections.each(|line| {
         let id = line.id;
         report.stat(format_args!("{id}:addr"), line.address);
@@ -69,8 +208,8 @@ fn connections(shared: &Shared, own_connection: u64, report: &mut StatsWriter<'_
 
 /// Reports the keys with the most requests and the most traffic that this node executed in the last
 /// five seconds.
-fn hot_keys(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
-    for hot in heaviest(&shared.hot_keys, HOT_KEYS_SHOWN, now).keys {
+fn hot_keys(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
+    for hot in heaviest(&statistics.requests.hot_keys, HOT_KEYS_SHOWN, now).keys {
         let key = &hot.key;
         report
             .stat(format_args!("{key}:requests_per_s"), format_args!("{:.1}", hot.requests_per_s));
@@ -80,10 +219,10 @@ fn hot_keys(shared: &Shared, now: Timestamp, report: &mut StatsWriter<'_>) {
 
 /// Reports how long the requests of this node's clients took since the start: each group of commands
 /// that was used, apart for requests that waited for other nodes.
-fn latencies(shared: &Shared, report: &mut StatsWriter<'_>) {
+fn latencies(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     for (number, command) in COMMANDS.iter().enumerate() {
         for path in RequestPath::ALL {
-            let sum = LatencySum::of(&shared.latencies, path, number);
+            let sum = LatencySum::of(&statistics.requests.latencies, path, number);
             let count = sum.count();
             let path = path.name();
             if count == 0 {
@@ -98,4 +237,11 @@ fn latencies(shared: &Shared, report: &mut StatsWriter<'_>) {
             }
         }
     }
+}
+
+/// Formats `host:port` as clients of `config get cluster` expect it.
+fn entry(address: &str) -> String {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    format!("{host}|{host}|{port}")
 }

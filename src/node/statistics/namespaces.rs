@@ -1,20 +1,20 @@
 //! The figures of each namespace, for reports and as metrics.
 
-use crate::observe::namespace_counters::NamespaceTotals;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use ringcached_namespace::{Namespace, NamespaceId};
 use ringcached_report::NamespaceReport;
+use ringcached_telemetry::NamespaceTotals;
 
 /// The report of each namespace, given what was counted under each number in the last `seconds`.
 pub(super) fn reports(
-    shared: &Shared,
+    statistics: &Statistics,
     recent: &[NamespaceTotals],
     seconds: f64,
 ) -> Vec<NamespaceReport> {
-    let table = shared.namespaces.table();
-    let owners = shared.settings_in_force().copies;
-    let memory_bytes = shared.store.memory_limit();
+    let table = statistics.namespaces.table();
+    let owners = statistics.configuration.settings_in_force().copies;
+    let memory_bytes = statistics.store.memory_limit();
     let rate = |count: u64| count as f64 / seconds;
     let report = |(id, namespace): (NamespaceId, &Namespace)| {
         let NamespaceTotals { hits, misses, writes, errors, stored } = recent[id.index()];
@@ -43,9 +43,9 @@ pub(super) fn reports(
 }
 
 /// Records the metrics for one scrape. Their label is not `namespace`, because Kubernetes adds that one.
-pub(super) fn record(shared: &Shared) {
+pub(super) fn record(statistics: &Statistics) {
     describe();
-    let (table, totals) = shared.namespaces.totals(&shared.store);
+    let (table, totals) = statistics.namespaces.totals(&statistics.store);
     for (id, namespace) in table.iter() {
         let NamespaceTotals { hits, misses, writes, errors, stored } = totals[id.index()];
         let name = || namespace.name().to_owned();
@@ -60,7 +60,7 @@ pub(super) fn record(shared: &Shared) {
         ] {
             counter!(metric, "cache_namespace" => name()).absolute(count);
         }
-        let bounds = table.bounds(id, shared.store.memory_limit());
+        let bounds = table.bounds(id, statistics.store.memory_limit());
         let sizes = [
             ("ringcached_namespace_items", stored.items),
             ("ringcached_namespace_used_bytes", stored.bytes),
@@ -72,7 +72,8 @@ pub(super) fn record(shared: &Shared) {
             gauge!(metric, "cache_namespace" => name()).set(size as f64);
         }
     }
-    counter!("ringcached_replicas_refilled_total").absolute(shared.totals()[0].replicas_refilled);
+    counter!("ringcached_replicas_refilled_total")
+        .absolute(statistics.requests.totals()[0].replicas_refilled);
 }
 
 fn describe() {

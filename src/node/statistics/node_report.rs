@@ -2,17 +2,10 @@
 
 use super::namespaces;
 use super::usage::resident_bytes;
-use crate::observe::counters::Sums;
-use crate::observe::failures::FailureTotals;
-use crate::observe::hot_keys::heaviest;
-use crate::observe::latency::CommandLatencies;
-use crate::observe::namespace_counters::NamespaceTotals;
-use crate::observe::recent::CounterSample;
-use crate::peers::ClusterPeers;
-use crate::peers::transfers::TransferProgress;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use ringcached_cluster::ClusterSettings;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
+use ringcached_replication::TransferProgress;
 use ringcached_report::{
     ActivityLists, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses, NodeAnswer,
     NodeReport, SettingsReport, Traffic, TransferReport,
@@ -20,8 +13,10 @@ use ringcached_report::{
 use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
+use ringcached_telemetry::{
+    CommandLatencies, CounterSample, FailureTotals, NamespaceTotals, Sums, heaviest,
+};
 use serde::Serialize;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The entries of each list.
@@ -34,88 +29,90 @@ pub(crate) fn encode(report: &impl Serialize) -> Vec<u8> {
 }
 
 /// Keeps the counters of this moment, if it is time for it.
-pub(crate) fn sample_counters(shared: &Shared) {
-    let at = shared.elapsed();
-    if shared.recent.is_due(at) {
-        shared.recent.add(sample(shared, shared.store.stats(), at));
+pub(crate) fn sample_counters(statistics: &Statistics) {
+    let at = statistics.clock.elapsed();
+    if statistics.recent.is_due(at) {
+        statistics.recent.add(sample(statistics, statistics.store.stats(), at));
     }
 }
 
-fn sample(shared: &Shared, store: StoreStats, at: Duration) -> CounterSample {
-    let [clients, peers] = shared.totals();
-    let (items_sent, _) = shared.cluster.transfers.counts();
-    let rebalance_steps = items_sent + shared.cluster.purges.steps();
-    let latencies = CommandLatencies::all(&shared.latencies).collect();
-    let namespaces = shared.namespaces.totals_by_number(&shared.store);
-    let failures = FailureTotals::new(&clients, &shared.connection_count(), at);
+fn sample(statistics: &Statistics, store: StoreStats, at: Duration) -> CounterSample {
+    let [clients, peers] = statistics.requests.totals();
+    let (items_sent, _) = statistics.repairs.transfers.counts();
+    let rebalance_steps = items_sent + statistics.repairs.purges.steps();
+    let latencies = CommandLatencies::all(&statistics.requests.latencies).collect();
+    let namespaces = statistics.namespaces.totals_by_number(&statistics.store);
+    let failures = FailureTotals::new(&clients, &statistics.connection_count(), at);
     CounterSample { at, clients, peers, rebalance_steps, failures, store, namespaces, latencies }
 }
 
 /// Finds the largest values again, which may take a while.
-pub(crate) fn find_large_keys(shared: &Shared, now: Timestamp) {
-    let large = shared.store.largest(LIST_LEN, now).into_iter();
+pub(crate) fn find_large_keys(statistics: &Statistics, now: Timestamp) {
+    let large = statistics.store.largest(LIST_LEN, now).into_iter();
     let large = large.map(|(key, bytes)| LargeKey { key: UriEncoded(&key).to_string(), bytes });
-    *shared.large_keys.locked() = large.collect();
+    *statistics.large_keys.locked() = large.collect();
 }
 
 /// Everything that this node tells another one about itself.
-pub(crate) fn of_node(shared: &Shared, now: Timestamp) -> NodeAnswer {
-    let store = shared.store.stats();
-    let counters = sample(shared, store, shared.elapsed());
-    let recent = Recent::of(shared, &counters);
-    let connections = shared.connection_count();
-    let heavy = heaviest(&shared.hot_keys, LIST_LEN, now);
+pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
+    let store = statistics.store.stats();
+    let counters = sample(statistics, store, statistics.clock.elapsed());
+    let recent = Recent::of(statistics, &counters);
+    let connections = statistics.connection_count();
+    let heavy = heaviest(&statistics.requests.hot_keys, LIST_LEN, now);
     let latencies = recent.latencies();
     let report = NodeReport {
-        uptime_s: shared.uptime_s(now).into(),
+        uptime_s: statistics.clock.uptime_s(now).into(),
         items: store.items,
         memory: MemoryReport {
             used_bytes: store.memory,
-            limit_bytes: shared.memory_bytes.load(Ordering::Relaxed),
+            limit_bytes: statistics.memory.limit_bytes(),
             process_bytes: resident_bytes(),
         },
         connections: connections.current,
-        connections_max: shared.settings.connections_max as u64,
+        connections_max: statistics.settings.connections_max as u64,
         traffic: recent.traffic().with_latencies(&latencies),
         latencies,
-        failed: shared.recent.failures_until(&counters),
+        failed: statistics.recent.failures_until(&counters),
         misses: recent.misses(),
         moves_keys: recent.rebalance_steps > 0,
         executed_per_s: recent.executed_per_s(),
         executed_hit_ratio: recent.executed_hit_ratio(),
-        stalled_share: shared.delays.stalled_share(now),
-        last_flush: last_flush(shared, now),
-        drops: shared.drops.reports(now),
-        hidden_slots: shared.cluster.purges.hidden_slots(),
-        remotes: shared.remotes.reports(shared.store.version_time(now)),
-        namespaces: namespaces::reports(shared, &recent.namespaces, recent.seconds),
-        pending_changes: shared.pending_changes(),
-        members_seen: shared.members_seen.load(Ordering::Relaxed) as u64,
-        rejected_peers: shared.refusals.rejected_peers(now),
+        stalled_share: statistics.delays.stalled_share(now),
+        last_flush: last_flush(statistics, now),
+        drops: statistics.repairs.drops.reports(now),
+        hidden_slots: statistics.repairs.purges.hidden_slots(),
+        remotes: statistics.remotes.reports(statistics.store.version_time(now)),
+        namespaces: namespaces::reports(statistics, &recent.namespaces, recent.seconds),
+        pending_changes: statistics.configuration.pending_changes(),
+        members_seen: statistics.configuration.members_seen() as u64,
+        rejected_peers: statistics.refusals.rejected_peers(now),
         certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
         peer_certificate_expires_s: connections.peer_certificate_expires_s,
         ..NodeReport::default()
     };
-    let sampled = shared.forecast.results();
+    let sampled = statistics.forecast.results();
     let lists = ActivityLists {
         hot_keys: heavy.keys,
-        large_keys: shared.large_keys.locked().clone(),
+        large_keys: statistics.large_keys.locked().clone(),
         prefixes: heavy.prefixes,
         prefix_loads: sampled.prefix_loads,
-        slow_requests: shared.slow_log.latest(LIST_LEN),
-        events: shared.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
+        slow_requests: statistics.requests.slow_log.latest(LIST_LEN),
+        events: statistics.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
     };
     let forecast = sampled.inputs;
-    let Some(cluster) = shared.joinable_cluster() else {
+    if !statistics.is_joinable {
         return NodeAnswer { report, lists, forecast, ..NodeAnswer::default() };
-    };
-    let overview = cluster.overview();
-    let departures = cluster.departures.locked().all();
+    }
+    let overview = statistics.overviews.last();
+    let departures = statistics.departures.locked().all();
     NodeAnswer {
-        report: in_cluster(report, cluster),
+        report: in_cluster(report, statistics),
         lists,
-        transfers: transfers(cluster),
-        delays: shared.delays.latest(now, (shared.wall_ms)(), |node| overview.name(node)),
+        transfers: transfers(statistics),
+        delays: statistics
+            .delays
+            .latest(now, statistics.clock.wall_ms(), |node| overview.name(node)),
         departures,
         forecast,
     }
@@ -126,58 +123,58 @@ pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
     SettingsReport { copies, strict_quorum }
 }
 
-fn in_cluster(report: NodeReport, cluster: &ClusterPeers) -> NodeReport {
-    let overview = cluster.overview();
-    let live = overview.members.iter().filter(|(node, it)| *node != cluster.me && it.is_live());
-    let silent = live.filter(|&(node, _)| cluster.breakers.is_open(node));
+fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
+    let overview = statistics.overviews.last();
+    let live = overview.members.iter().filter(|(node, it)| *node != statistics.me && it.is_live());
+    let silent = live.filter(|&(node, _)| statistics.peers.breakers().is_open(node));
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
-        nearest_round_trip_s: nearest_round_trip(cluster).map(|time| time.as_secs_f64()),
+        nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
         join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
-        refuses_writes: cluster.lacks_write_quorum.load(Ordering::Relaxed),
-        purge_steps: cluster.purges.steps(),
-        transfers_paused: cluster.transfers.is_paused(),
+        refuses_writes: statistics.authority.lacks_write_quorum(),
+        purge_steps: statistics.repairs.purges.steps(),
+        transfers_paused: statistics.repairs.transfers.is_paused(),
         ..report
     }
 }
 
 /// The shortest round trip to a node in the same zone. Other zones may well be far away.
-fn nearest_round_trip(cluster: &ClusterPeers) -> Option<Duration> {
-    let overview = cluster.overview();
+fn nearest_round_trip(statistics: &Statistics) -> Option<Duration> {
+    let overview = statistics.overviews.last();
     let zone = &overview.info.as_ref()?.zone;
     let is_near =
         |node: NodeId| overview.members.current_info(node).is_some_and(|it| it.zone == *zone);
     let near =
-        cluster.peers.all().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
+        statistics.peers.all().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
     near.map(|peer| peer.round_trip()).filter(|time| !time.is_zero()).min()
 }
 
-fn last_flush(shared: &Shared, now: Timestamp) -> Option<FlushReport> {
-    let (at, client) = (*shared.last_flush.locked())?;
+fn last_flush(statistics: &Statistics, now: Timestamp) -> Option<FlushReport> {
+    let (at, client) = statistics.flushes.last_by_client()?;
     let client = client.map_or_else(|| "a local client".to_owned(), |address| address.to_string());
     Some(FlushReport { ago_s: (now.unix_ms() as f64 - at.unix_ms() as f64) / 1000.0, client })
 }
 
 /// The running slot transfers to other nodes.
-pub(crate) fn transfers(cluster: &ClusterPeers) -> Vec<TransferReport> {
-    let overview = cluster.overview();
+pub(crate) fn transfers(statistics: &Statistics) -> Vec<TransferReport> {
+    let overview = statistics.overviews.last();
     let report = |progress| {
         let TransferProgress { to, slots, share_done, items, bytes, bytes_per_s, left_s } =
             progress;
-        let from = overview.name(cluster.me);
+        let from = overview.name(statistics.me);
         let to = overview.name(to);
         let slots = slots.into();
         TransferReport { from, to, slots, share_done, items, bytes, bytes_per_s, left_s }
     };
-    cluster.transfers.progress().into_iter().map(report).collect()
+    statistics.repairs.transfers.progress().into_iter().map(report).collect()
 }
 
 /// The item of this node under a key.
-pub(crate) fn of_item(shared: &Shared, key: &[u8], now: Timestamp) -> Option<ItemReport> {
+pub(crate) fn of_item(statistics: &Statistics, key: &[u8], now: Timestamp) -> Option<ItemReport> {
     let key = Key::new(key).ok()?;
-    let hash = shared.view.reader().view().hash(key.bytes());
-    let version_ms = shared.store.version_time(now).unix_ms();
-    shared.store.peek(HashedKey { key, hash }, now, |found| {
+    let hash = statistics.view.reader().view().hash(key.bytes());
+    let version_ms = statistics.store.version_time(now).unix_ms();
+    statistics.store.peek(HashedKey { key, hash }, now, |found| {
         let meta = found.meta();
         ItemReport {
             version: format!("{:016x}", meta.version.0),
@@ -203,8 +200,8 @@ struct Recent {
 impl Recent {
     /// The change since the oldest sample that is kept. A node that has just started counts as one
     /// without requests.
-    fn of(shared: &Shared, after: &CounterSample) -> Self {
-        let before = shared.recent.before(after.at).unwrap_or_else(|| after.clone());
+    fn of(statistics: &Statistics, after: &CounterSample) -> Self {
+        let before = statistics.recent.before(after.at).unwrap_or_else(|| after.clone());
         let pairs = after.latencies.iter().zip(&before.latencies);
         let latencies = pairs.map(|(after, before)| CommandLatencies {
             sum: after.sum.since(&before.sum),

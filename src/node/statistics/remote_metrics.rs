@@ -1,18 +1,18 @@
 //! The metrics that only a node with remotes has.
 
 use super::metrics::count;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use metrics::{Label, counter, describe_counter, describe_gauge, gauge};
 use ringcached_report::RemoteReport;
 
 /// Records these metrics for one scrape.
-pub(super) fn record(shared: &Shared) {
-    if !shared.remotes.has_targets() {
+pub(super) fn record(statistics: &Statistics) {
+    if !statistics.remotes.has_targets() {
         return;
     }
     describe();
-    shared.remotes.reports(shared.cluster_time()).iter().for_each(remote);
-    let [clients, _] = shared.totals();
+    statistics.remotes.reports(statistics.cluster_clock.now()).iter().for_each(remote);
+    let [clients, _] = statistics.requests.totals();
     count(
         "ringcached_remote_lookups_total",
         "Keys without an item that were looked up in the old fleet",

@@ -4,22 +4,24 @@
 //! With the seed, a client can choose keys that all belong to one node. But a client that may write
 //! can fill a node without it, too.
 
-use super::report::StatsWriter;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use ringcached_cluster::{ClusterView, NodeInfo};
+use ringcached_frontend::StatsWriter;
 use ringcached_ring::Bound;
 
 /// Writes the ring's parameters and nodes.
 ///
 /// Each node comes with its state in this node's view. A client that rebuilds the view can compare
 /// its fingerprint, which shows whether node infos changed between two lines.
-pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
-    report.yes_no("cluster", shared.joinable_cluster().is_some());
-    let Some(cluster) = shared.joinable_cluster() else { return };
-    let mut reader = shared.view.reader();
+pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    report.yes_no("cluster", statistics.is_joinable);
+    if !statistics.is_joinable {
+        return;
+    }
+    let mut reader = statistics.view.reader();
     let view = reader.view();
-    let overview = cluster.overview();
-    let layout = &shared.settings.layout;
+    let overview = statistics.overviews.last();
+    let layout = &statistics.settings.layout;
     report.stat("view", view.fingerprint());
     report.stat("seed", layout.seed);
     report.stat("slot_bits", layout.slot_bits);

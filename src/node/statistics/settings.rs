@@ -1,31 +1,29 @@
 //! `stats settings`
 
-use super::report::StatsWriter;
-use crate::settings::Binding;
-use crate::shared::Shared;
+use crate::statistics::Statistics;
 use ringcached_connections::OverLimit;
 use ringcached_credentials::{ClientCertificates, TlsVersion};
+use ringcached_frontend::{Binding, StatsWriter};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 
-pub(super) fn report(shared: &Shared, report: &mut StatsWriter<'_>) {
-    listening(shared, report);
-    serving(shared, report);
-    memory(shared, report);
+pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    listening(statistics, report);
+    serving(statistics, report);
+    memory(statistics, report);
     external(report);
-    tls(shared, report);
+    tls(statistics, report);
     report.all("num_napi_ids 0 memory_file (null) client_flags_size 4");
-    limits(shared, report);
+    limits(statistics, report);
     // memcached has no such setting, so a node without a cluster leaves it out.
-    if shared.joinable_cluster().is_some_and(|cluster| !cluster.overview().is_alone()) {
-        report.stat("read_from", shared.settings.read_from);
-        report.stat("discovery", shared.settings.discovery);
+    if statistics.is_joinable && !statistics.overviews.last().is_alone() {
+        report.stat("read_from", statistics.settings.read_from);
+        report.stat("discovery", statistics.settings.discovery);
     }
 }
 
 /// Reports limits that memcached lacks, if they are set.
-fn limits(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let limits = shared.rates.requests_per_s();
+fn limits(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let limits = statistics.rates.requests_per_s();
     if let Some(requests) = limits.client {
         report.stat("client_rate_limit", requests);
     }
@@ -34,15 +32,15 @@ fn limits(shared: &Shared, report: &mut StatsWriter<'_>) {
     }
 }
 
-fn listening(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let settings = &shared.settings;
+fn listening(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let settings = &statistics.settings;
     let listen = if settings.listen.is_empty() { "NULL".into() } else { settings.listen.join(",") };
-    report.stat("maxbytes", shared.memory_bytes.load(Ordering::Relaxed));
+    report.stat("maxbytes", statistics.memory.limit_bytes());
     report.stat("maxconns", settings.connections_max);
     report.stat("tcpport", settings.port);
     report.stat("udpport", 0);
     report.stat("inter", listen);
-    report.stat("verbosity", shared.verbosity.load(Ordering::Relaxed));
+    report.stat("verbosity", statistics.verbosity.level());
     report.stat("oldest", 0);
     report.stat("evictions", if settings.evict { "on" } else { "off" });
     report.stat("domain_socket", settings.unix_socket.as_deref().unwrap_or("NULL"));
@@ -50,13 +48,13 @@ fn listening(shared: &Shared, report: &mut StatsWriter<'_>) {
     report.yes_no("shutdown_command", settings.shutdown_enabled);
 }
 
-fn serving(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let settings = &shared.settings;
+fn serving(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let settings = &statistics.settings;
     report.all("growth_factor 1.25 chunk_size 48");
     report.stat("num_threads", settings.threads);
     report.stat("num_threads_per_udp", settings.threads);
     report.stat("stat_key_prefix", char::from(settings.prefix_delimiter));
-    report.yes_no("detail_enabled", shared.prefixes.are_counted());
+    report.yes_no("detail_enabled", statistics.requests.prefixes.are_counted());
     report.stat("reqs_per_event", settings.requests_per_event);
     report.yes_no("cas_enabled", settings.cas_enabled);
     report.stat("tcp_backlog", settings.backlog);
@@ -73,8 +71,8 @@ fn serving(shared: &Shared, report: &mut StatsWriter<'_>) {
     report.stat("hashpower_init", 0);
 }
 
-fn memory(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let settings = &shared.settings;
+fn memory(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let settings = &statistics.settings;
     report.all(
         "slab_reassign yes slab_automove 1 slab_automove_ratio 0.80 slab_automove_window 10 \
          slab_chunk_max 524288 lru_crawler yes lru_crawler_sleep 100 lru_crawler_tocrawl 0 \
@@ -87,7 +85,7 @@ fn memory(shared: &Shared, report: &mut StatsWriter<'_>) {
          warm_lru_pct 40 hot_max_factor 0.20 warm_max_factor 2.00 temp_lru no temporary_ttl 61",
     );
     report.stat("idle_timeout", settings.idle_timeout_s);
-    report.stat("watcher_logbuf_size", crate::observe::watch::WATCHER_BYTES_MAX);
+    report.stat("watcher_logbuf_size", ringcached_telemetry::WATCHER_BYTES_MAX);
     report.stat("worker_logbuf_size", 65_536);
     report.stat("read_buf_mem_limit", settings.buffers_bytes);
     report.all("track_sizes no inline_ascii_response no");
@@ -102,8 +100,8 @@ fn external(report: &mut StatsWriter<'_>) {
     );
 }
 
-fn tls(shared: &Shared, report: &mut StatsWriter<'_>) {
-    let files = shared.settings.tls.as_ref();
+fn tls(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let files = statistics.settings.tls.as_ref();
     let path_text = |path: Option<&PathBuf>, none: &str| {
         path.map_or_else(|| none.to_owned(), |path| path.display().to_string())
     };

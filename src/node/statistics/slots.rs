@@ -1,6 +1,6 @@
 //! How the slots of the ring are spread over the nodes, and which of them lack copies.
 
-use crate::peers::overview::ClusterOverview;
+use ringcached_calls::ClusterOverview;
 use ringcached_cluster::{ClusterView, NodeInfo};
 use ringcached_ring::analysis::{FairShare, fair_shares};
 use ringcached_ring::{Node, NodeId};

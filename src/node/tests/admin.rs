@@ -1,11 +1,11 @@
 //! Administrative commands, dumps and watchers.
 
-use crate::Settings;
-use crate::session::CACHEDUMP_BYTES_MAX;
-use crate::session::OUTPUT_BYTES_HIGH;
-use crate::shared::ShutdownMode;
+use crate::settings::Settings;
+use crate::shutdown::Shutdown;
 use crate::tests::client::{Client, START_S, transcript};
-use std::sync::mpsc;
+use crate::wiring::NodeHost;
+use ringcached_frontend::{CACHEDUMP_BYTES_MAX, OUTPUT_BYTES_HIGH, ShutdownMode};
+use std::sync::{Arc, mpsc};
 
 #[test]
 fn admin_commands_get_the_expected_replies() {
@@ -70,12 +70,9 @@ fn flush_all_invalidates_every_item() {
 fn shutdown_works_when_enabled() {
     let settings = Settings { shutdown_enabled: true, ..Settings::default() };
     let (sender, receiver) = mpsc::channel();
-    let mut client = Client::of(settings, |shared| {
-        shared.on_shutdown = Box::new({
-            let sender = std::sync::Mutex::new(sender);
-            move |mode| sender.lock().unwrap().send(mode).unwrap()
-        });
-    });
+    let shutdown = Arc::new(Shutdown::new(move |mode| sender.send(mode).unwrap()));
+    let mut client =
+        Client::of(settings, &NodeHost { shutdown, ..NodeHost::default() }, |clock| clock);
     assert_eq!(client.ask("shutdown foo\r\n"), "CLIENT_ERROR invalid shutdown mode\r\n");
     assert_eq!(client.ask("shutdown graceful\r\n"), "");
     assert!(client.closed);
@@ -179,7 +176,7 @@ fn watchers_receive_events() {
     );
     assert_eq!(watcher.ask("get a\r\n"), "", "a watcher only watches");
     drop(watcher);
-    assert_eq!(client.shared.watch.count().watchers, 0);
+    assert_eq!(client.node.replication.telemetry.watch.count().watchers, 0);
     assert_eq!(client.ask("watch bogus\r\n"), "ERROR\r\n");
     let mut client = Client::with(|settings| settings.watch_enabled = false);
     assert_eq!(client.ask("watch\r\n"), "CLIENT_ERROR watch commands not allowed\r\n");
@@ -198,7 +195,11 @@ fn caching_clients_are_notified_of_changes() {
     assert_eq!(watcher.ask("watch changes\r\n"), "OK\r\n");
     let changes = "set k 0 0 1\r\n2\r\nset other 0 0 1\r\n2\r\ntouch k 0\r\n";
     client.ask(changes);
-    assert_eq!(client.shared.watch.count().sent, 0, "no client tracks these keys");
+    assert_eq!(
+        client.node.replication.telemetry.watch.count().sent,
+        0,
+        "no client tracks these keys"
+    );
     // The first 18 bits of the XXH3 hash of `k`.
     let bucket = xxhash_rust::xxh3::xxh3_64(b"k") >> 46;
     for change in ["set k 0 0 1\r\n3\r\n", "incr k 1\r\n", "touch k 0\r\n", "delete k\r\n"] {

@@ -1,14 +1,17 @@
 //! A client without a socket, and the node that it talks to.
 
-use crate::session::{OUTPUT_BYTES_HIGH, Session};
-use crate::shared::Shared;
-use crate::shared_view::SharedView;
-use crate::{Password, Rights, Settings, User, Users};
+use crate::settings::Settings;
+use crate::wiring::{NodeHost, NodeParts};
+use ringcached_access::{Password, Rights, User, Users};
 use ringcached_cluster::ClusterView;
 use ringcached_connections::{ConnectionHandler, Next, Output};
+use ringcached_frontend::{OUTPUT_BYTES_HIGH, Session};
 use ringcached_protocol::item::Timestamp;
+use ringcached_replication::SharedView;
+use ringcached_replication::testing::clock_at;
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
+use ringcached_telemetry::Clock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Wake, Waker};
@@ -35,7 +38,7 @@ pub(crate) struct Client {
     pub(crate) turns: usize,
     /// How often it has waited for a password check.
     pub(crate) waits: usize,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) node: Arc<NodeParts>,
     clock_ms: Arc<AtomicU64>,
 }
 
@@ -49,7 +52,7 @@ impl Client {
     pub(crate) fn with(change: impl FnOnce(&mut Settings)) -> Self {
         let mut settings = Settings { threads: 1, ..Settings::default() };
         change(&mut settings);
-        Self::of(settings, |_| {})
+        Self::of(settings, &NodeHost::default(), |clock| clock)
     }
 
     /// The only client of a new node with this user, who may do everything.
@@ -59,7 +62,11 @@ impl Client {
     }
 
     /// The only client of a new node with these settings and this change.
-    pub(crate) fn of(settings: Settings, change: impl FnOnce(&mut Shared)) -> Self {
+    pub(crate) fn of(
+        settings: Settings,
+        host: &NodeHost,
+        change: impl FnOnce(Clock) -> Clock,
+    ) -> Self {
         let config = StoreConfig {
             memory: settings.memory_bytes,
             item_bytes_max: settings.item_bytes_max,
@@ -72,28 +79,31 @@ impl Client {
         store.set_namespaces(&settings.namespaces.clone().into());
         let view = SharedView::new(ClusterView::settled(&RING));
         let clock_ms = Arc::new(AtomicU64::new(START_S * 1000));
-        let clock = Arc::clone(&clock_ms);
-        let now = move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed));
-        let mut shared = Shared::new(store, view, settings, Box::new(now));
-        change(&mut shared);
-        let shared = Arc::new(shared);
-        Self::connect(&shared, &clock_ms)
+        let node = Arc::new(NodeParts::new(
+            NodeId(1),
+            settings,
+            store,
+            view,
+            change(clock_at(&clock_ms)),
+            host,
+        ));
+        Self::connect(&node, &clock_ms)
     }
 
     /// Another connection to the same node.
     pub(crate) fn another(&self) -> Self {
-        Self::connect(&self.shared, &self.clock_ms)
+        Self::connect(&self.node, &self.clock_ms)
     }
 
-    fn connect(shared: &Arc<Shared>, clock_ms: &Arc<AtomicU64>) -> Self {
+    fn connect(node: &Arc<NodeParts>, clock_ms: &Arc<AtomicU64>) -> Self {
         Self {
-            session: Session::new(shared, 0),
+            session: node.session(0),
             input: Vec::new(),
             value: None,
             closed: false,
             turns: 0,
             waits: 0,
-            shared: Arc::clone(shared),
+            node: Arc::clone(node),
             clock_ms: Arc::clone(clock_ms),
         }
     }

@@ -2,33 +2,38 @@
 
 use super::client::Client;
 use crate::forecast::Forecaster;
-use crate::observe::key_sample::LIST_BYTES_HIGH;
-use crate::shared::Shared;
-use crate::test_nodes::{START_MS, node_of};
+use crate::tests::node_of;
+use crate::wiring::NodeParts;
 use ringcached_forecast::AccessKind::{Delete, Hit, Miss, Touch, Update, Write};
 use ringcached_forecast::{KeyAccess, SampleRate};
 use ringcached_protocol::item::{HashedKey, Key};
+use ringcached_replication::testing::START_MS;
 use ringcached_ring::{Layout, NodeId};
+use ringcached_telemetry::LIST_BYTES_HIGH;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-fn read(shared: &Shared, keys: impl Iterator<Item = u32>) {
+fn read(node: &NodeParts, keys: impl Iterator<Item = u32>) {
     for name in keys.map(u32::to_le_bytes) {
         let key = HashedKey::new(Layout::default().seed, Key::new(&name).unwrap());
-        if shared.key_sample.includes(key.hash) {
-            shared.key_sample.of_worker(0).add_read(key, Some(100), shared.now());
+        if node.replication.telemetry.stats.key_sample.includes(key.hash) {
+            node.replication.telemetry.stats.key_sample.of_worker(0).add_read(
+                key,
+                Some(100),
+                node.replication.clock.now(),
+            );
         }
     }
 }
 
-fn sampled_keys(shared: &Shared) -> u64 {
-    shared.forecast.results().counts.iter().map(|(_, counts)| counts.keys).sum()
+fn sampled_keys(node: &NodeParts) -> u64 {
+    node.replication.telemetry.forecast.results().counts.iter().map(|(_, counts)| counts.keys).sum()
 }
 
 #[test]
 fn each_command_is_sampled_by_its_effect() {
     let mut client = Client::new();
-    client.shared.key_sample.set_rate(SampleRate::default());
+    client.node.replication.telemetry.stats.key_sample.set_rate(SampleRate::default());
     for (request, expected) in [
         ("get k", &[(Miss, 0, 0)][..]),
         ("set k 0 60 2\r\n10", &[(Write, 2, 61)]),
@@ -43,7 +48,7 @@ fn each_command_is_sampled_by_its_effect() {
     ] {
         client.send(format!("{request}\r\n").as_bytes());
         client.wait_s(1);
-        let list = client.shared.key_sample.take().concat();
+        let list = client.node.replication.telemetry.stats.key_sample.take().concat();
         let sampled = KeyAccess::read_list(&list).map(|it| (it.kind, it.value_len, it.left_s));
         assert_eq!(sampled.collect::<Vec<_>>(), expected, "{request}");
     }
@@ -51,28 +56,36 @@ fn each_command_is_sampled_by_its_effect() {
 
 #[test]
 fn neither_a_hot_key_nor_a_late_round_lets_the_sample_grow() {
-    let shared = Client::new().shared;
-    shared.key_sample.set_rate(SampleRate::default());
-    read(&shared, [1; 1000].into_iter());
-    assert_eq!(KeyAccess::read_list(&shared.key_sample.take().concat()).count(), 7);
-    read(&shared, 0..30_000);
-    assert!(shared.key_sample.take().concat().len() < LIST_BYTES_HIGH + 14);
+    let node = Client::new().node;
+    node.replication.telemetry.stats.key_sample.set_rate(SampleRate::default());
+    read(&node, [1; 1000].into_iter());
+    assert_eq!(
+        KeyAccess::read_list(&node.replication.telemetry.stats.key_sample.take().concat()).count(),
+        7
+    );
+    read(&node, 0..30_000);
+    assert!(
+        node.replication.telemetry.stats.key_sample.take().concat().len() < LIST_BYTES_HIGH + 14
+    );
 }
 
 #[test]
 fn a_flush_empties_the_simulation_of_the_keys_that_it_covers() {
     let mut client = Client::new();
-    let shared = Arc::clone(&client.shared);
-    let mut forecaster = Forecaster::new(&shared);
+    let node = Arc::clone(&client.node);
+    let mut forecaster = Forecaster::new(&node);
     let mut keys_after = |requests: &str| {
         client.send(requests.as_bytes());
         client.wait_s(1);
-        forecaster.round(&shared, shared.now());
-        sampled_keys(&shared)
+        forecaster.round(node.replication.clock.now());
+        sampled_keys(&node)
     };
     for prefix in [b"a", b"b"] {
         assert_eq!(keys_after("ms a1 0\r\n\r\nms b1 0\r\n\r\n"), 2);
-        shared.store.flush_prefixes(&[prefix], shared.store.next_floor(shared.now()));
+        node.replication.store.flush_prefixes(
+            &[prefix],
+            node.replication.store.next_floor(node.replication.clock.now()),
+        );
         assert_eq!(keys_after(""), 1);
     }
     assert_eq!(keys_after("flush_all\r\n"), 0);
@@ -89,8 +102,12 @@ fn primaries_simulate_their_keys_at_a_rate_that_the_entry_node_can_afford() {
             read(&nodes[0], 0..keys);
             clock_ms.fetch_add(1000, Ordering::Relaxed);
             for (at, node) in nodes.iter().enumerate() {
-                for (_, batch) in forecasters[at].round(node, node.now()) {
-                    nodes[1 - at].forecast.receive(node.cluster.me, &batch.to_message());
+                for (_, batch) in forecasters[at].round(node.replication.clock.now()) {
+                    nodes[1 - at]
+                        .replication
+                        .telemetry
+                        .forecast
+                        .receive(node.replication.me, &batch.to_message());
                     batches += 1;
                 }
             }
@@ -101,6 +118,9 @@ fn primaries_simulate_their_keys_at_a_rate_that_the_entry_node_can_afford() {
     let [own, others] = nodes.each_ref().map(|node| sampled_keys(node));
     assert!(own + others == 3000 && own.abs_diff(others) < 300, "{own} and {others}");
     batches_in(90, 3000);
-    assert_eq!(nodes.each_ref().map(|node| node.forecast.results().rate.one_in()), [8, 8]);
+    assert_eq!(
+        nodes.each_ref().map(|node| node.replication.telemetry.forecast.results().rate.one_in()),
+        [8, 8]
+    );
     assert_eq!(batches_in(5, 0), 0, "an idle cluster is silent");
 }

@@ -12,3 +12,24 @@ mod split_input;
 mod statistics;
 mod transcripts;
 mod users;
+
+use crate::settings::Settings;
+use crate::wiring::{NodeHost, NodeParts};
+use ringcached_replication::WriteAck;
+use ringcached_replication::testing::{clock_at, store_and_view};
+use ringcached_ring::NodeId;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+/// The first of `nodes`, in a cluster where every node is alive and owns every key.
+pub(crate) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> NodeParts {
+    let (store, view) = store_and_view(nodes);
+    NodeParts::new(
+        nodes[0],
+        Settings::default(),
+        store,
+        view,
+        clock_at(clock_ms),
+        &NodeHost::in_cluster(WriteAck::All),
+    )
+}

@@ -1,8 +1,10 @@
 //! Limits on requests per second.
 
+use crate::settings::Settings;
 use crate::tests::client::{Client, transcript, user};
 use crate::tests::transcripts::binary::{request, status_of};
-use crate::{Settings, Users};
+use crate::wiring::NodeHost;
+use ringcached_access::Users;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +32,8 @@ impl LimitedNode {
         let clock_ms = Arc::new(AtomicU64::new(0));
         let clock = Arc::clone(&clock_ms);
         let elapsed = move || Duration::from_millis(clock.load(Ordering::Relaxed));
-        let client = Client::of(settings, |shared| shared.elapsed = Box::new(elapsed));
+        let client =
+            Client::of(settings, &NodeHost::default(), |clock| clock.with_elapsed(elapsed));
         Self { client, clock_ms }
     }
 
@@ -121,7 +124,7 @@ fn limited_binary_requests_get_the_busy_status() {
     assert_eq!(ask(quiet_set, &[0; 8], &inner), Some(BUSY));
     assert_eq!(status_of(&node.client.send(&request(0x0a, b"", b"", b""))), 0);
     assert!(!node.client.closed);
-    assert_eq!(node.client.shared.sums().rate_limited, 4);
+    assert_eq!(node.client.node.replication.telemetry.stats.sums().rate_limited, 4);
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use crate::tests::client::{Client, transcript, user};
 use crate::tests::transcripts::binary::{request, status_of};
-use crate::{CommandGroup, CommandGroups, KeyPrefixes, Password, Rights, User, Users};
 use argon2::password_hash::PasswordHasher;
 use argon2::{Argon2, Params};
+use ringcached_access::{CommandGroup, CommandGroups, KeyPrefixes, Password, Rights, User, Users};
 use std::num::NonZeroU32;
 
 const DENIED: &str = "CLIENT_ERROR permission denied: ";
@@ -148,7 +148,7 @@ fn denied_values_are_skipped() {
     );
     let split = client.send_split(large.as_bytes(), 9999);
     assert_eq!(String::from_utf8(split).unwrap(), format!("{denied}MN\r\n"));
-    assert_eq!(client.shared.sums().requests_denied, 10);
+    assert_eq!(client.node.replication.telemetry.stats.sums().requests_denied, 10);
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn a_delayed_flush_replaces_only_that_of_the_same_keys() {
     application.ask("flush_all 10\r\nflush_all 20\r\n");
     for left in [&["a:1", "b:1", "c:1"][..], &["c:1"], &[]] {
         operator.wait_s(10);
-        crate::flushes::run_due(&operator.shared, operator.shared.now());
+        operator.node.replication.flushes.run_due(operator.node.replication.clock.now());
         assert_eq!(present(&mut operator), left);
     }
 }

@@ -26,7 +26,8 @@ use ringcached_protocol::item::{
     Version,
 };
 use ringcached_ring::NodeId;
-use std::{fmt, io};
+use std::fmt;
+use std::io;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Bytes of items in one chunk of a warm restart file. Reading or writing the file takes this much

@@ -16,22 +16,19 @@ pub(crate) mod read;
 mod tests;
 pub(crate) mod write;
 
-use super::clock;
-use crate::control::config::ClusterConfig;
-use crate::peers::slots::SlotSet;
-use crate::shared::Shared;
-use crate::shared_view::ViewReader;
+use crate::server::cluster_config::ClusterConfig;
 use draft::{Draft, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
-use ringcached_cluster::NodeState;
 use ringcached_cluster::epochs::EpochReport;
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_connections::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{ReplicationParts, SlotSet};
 use ringcached_ring::{Layout, NodeId};
 use ringcached_store::Store;
-use ringcached_wire::SavedOutbox;
-use ringcached_wire::layout_fingerprint;
+use ringcached_sync::Subscriber;
+use ringcached_wire::{SavedOutbox, layout_fingerprint};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
@@ -110,7 +107,7 @@ pub(crate) struct WarmStop {
     now: Timestamp,
     /// The time in `now`, by the wall clock.
     wall: Timestamp,
-    view: ViewReader,
+    view: Subscriber<ClusterView>,
     node: NodeId,
     is_joining: bool,
 }
@@ -118,18 +115,18 @@ pub(crate) struct WarmStop {
 impl WarmStop {
     /// Records the state. Call this before other nodes learn of the stop, because the node misses
     /// all deletes after that.
-    pub(crate) fn of(shared: &Shared) -> Self {
-        let now = shared.now();
-        let node = shared.cluster.me;
-        let mut view = shared.view.reader();
+    pub(crate) fn of(parts: &ReplicationParts) -> Self {
+        let now = parts.clock.now();
+        let node = parts.me;
+        let mut view = parts.view.reader();
         view.pin();
-        let is_joining = shared
-            .cluster
-            .overview()
+        let is_joining = parts
+            .overviews
+            .last()
             .info
             .as_ref()
             .is_some_and(|info| info.state == NodeState::Joining);
-        Self { now, wall: Timestamp::from_unix_ms(clock::wall_ms()), view, node, is_joining }
+        Self { now, wall: Timestamp::from_unix_ms(parts.clock.wall_ms()), view, node, is_joining }
     }
 
     /// The slots that this node owns, now or after the present ring change. It does not learn of

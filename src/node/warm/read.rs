@@ -5,11 +5,11 @@ use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
     FileOrigin, HEADER_BYTES, Item, NAMESPACES, OUTBOX, PREFIX_FLOORS, ReadError, forgotten, item,
 };
-use crate::flushes;
 use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
+use ringcached_replication::decode_floors;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use ringcached_wire::SavedOutbox;
 use std::io::Read;
@@ -193,7 +193,7 @@ impl<'a, R: Read> Reading<'a, R> {
                 self.store.set_namespaces(&text.parse::<NamespaceList>().ok()?.into());
             }
             PREFIX_FLOORS => {
-                self.store.raise_prefix_floors(&flushes::decode(mem::take(&mut body))?);
+                self.store.raise_prefix_floors(&decode_floors(mem::take(&mut body))?);
             }
             OUTBOX => self.outbox.extend(mem::take(&mut body)),
             EPOCHS => self.epochs.extend(mem::take(&mut body)),

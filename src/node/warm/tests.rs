@@ -1,9 +1,7 @@
 use super::format::{CHUNK_HEAD_BYTES, ChunkHead, HEADER_BYTES};
 use super::read::{Reading, read};
-use super::write::WarmContents;
-use super::write::{WrittenFile, write};
+use super::write::{WarmContents, WrittenFile, write};
 use super::*;
-use crate::shared_view::SharedView;
 use crate::warm::format::WARM_CHUNK_BYTES;
 use crate::warm::read::WARM_PIECE_BYTES;
 use ringcached_cluster::ClusterView;
@@ -12,6 +10,7 @@ use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
+use ringcached_replication::SharedView;
 use ringcached_ring::{KeyHash, Node, Ring};
 use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
 use std::collections::BTreeMap;

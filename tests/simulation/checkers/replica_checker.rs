@@ -27,7 +27,7 @@ impl World {
         let items: BTreeMap<NodeId, Items> =
             up.iter().map(|(&node, &(number, up))| (node, self.items(number, up))).collect();
         let Some((_, any)) = up.values().next() else { return Vec::new() };
-        let mut reader = any.shared.view.reader();
+        let mut reader = any.parts.view.reader();
         let view = reader.view();
         let keys: BTreeSet<&Vec<u8>> = items.values().flat_map(BTreeMap::keys).collect();
         let mut differences = Vec::new();
@@ -53,12 +53,12 @@ impl World {
         }
         // Flushed items count in the digests until each node has removed them.
         for (number, up) in up.values() {
-            while !up.shared.store.crawl(self.now_at(*number), 1000).finished {}
+            while !up.parts.store.crawl(self.now_at(*number), 1000).finished {}
         }
         for (slot, owners) in view.read_table().slots().enumerate() {
             let owners = owners.iter().map(|owner| view.node(owner));
             let digests: Vec<_> = owners
-                .filter_map(|node| Some((up.get(&node)?.0, up[&node].1.shared.store.digest(slot))))
+                .filter_map(|node| Some((up.get(&node)?.0, up[&node].1.parts.store.digest(slot))))
                 .collect();
             if digests.windows(2).any(|pair| pair[0].1 != pair[1].1) {
                 differences.push(format!("digests of slot {slot} differ: {digests:?}"));
@@ -71,7 +71,7 @@ impl World {
         let now = self.now_at(number);
         let mut items = Items::new();
         let mut walk = FullWalk::default();
-        while up.shared.store.walk_all(&mut walk, now, |key, found| {
+        while up.parts.store.walk_all(&mut walk, now, |key, found| {
             let value = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();
                 found.append_value(&mut value);

@@ -2,7 +2,7 @@
 
 use crate::harness::world::World;
 use ringcached_connections::{ConnectionHandler, Next, Output};
-use ringcached_node::testing::Session;
+use ringcached_frontend::Session;
 use std::rc::Rc;
 use std::task::Waker;
 

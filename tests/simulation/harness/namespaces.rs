@@ -67,6 +67,8 @@ impl World {
     /// Whether all nodes that are up follow the namespaces in the config files.
     pub(crate) fn has_wanted_namespaces(&self) -> bool {
         let mut up = self.nodes[..self.regular_nodes].iter().filter_map(|node| node.up.as_ref());
-        up.all(|up| up.shared.options_in_force().namespaces == self.options.namespaces)
+        up.all(|up| {
+            up.node.control.configuration.options_in_force().namespaces == self.options.namespaces
+        })
     }
 }

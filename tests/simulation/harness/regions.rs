@@ -5,8 +5,9 @@ use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, wait_until_settled};
 use crate::harness::world::World;
 use ringcached_client::ClientBuilder;
-use ringcached_node::testing::{Invalidation, Shared};
 use ringcached_node::{InvalidateOn, KeyPrefixes, Remote, RemoteKind, RemotesConfig};
+use ringcached_remotes::Invalidation;
+use ringcached_replication::ReplicationParts;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::pin::pin;
@@ -25,7 +26,7 @@ pub(crate) struct Region {
 }
 
 struct SentBatch {
-    sender: Arc<Shared>,
+    sender: Arc<ReplicationParts>,
     client: Client,
     last: Option<Invalidation>,
 }
@@ -50,7 +51,7 @@ impl Region {
         };
         let mut world = World::new(seed, plan);
         for up in world.nodes.iter().flat_map(|node| &node.up) {
-            up.shared.remotes.configure(&config, up.shared.cluster_time());
+            up.parts.remotes.configure(&config, up.parts.cluster_clock.now());
         }
         world.remotes = Some(config);
         wait_until_settled(&mut world, seed, "at the start");
@@ -72,7 +73,7 @@ impl Region {
     }
 
     fn send(&mut self, node: usize, other: &mut World) {
-        let sender = Arc::clone(&self.world.nodes[node].up.as_ref().unwrap().shared);
+        let sender = Arc::clone(&self.world.nodes[node].up.as_ref().unwrap().parts);
         let target = target_of(&sender);
         let is_connected = !self.is_link_down
             && !self.world.minority.contains(&node)
@@ -81,7 +82,7 @@ impl Region {
         if !is_connected {
             return;
         }
-        let heartbeat = sender.remotes.heartbeat(target, sender.cluster_time());
+        let heartbeat = sender.remotes.heartbeat(target, sender.cluster_clock.now());
         let mut requests = format!("remote hello 0 0 {}\r\n", heartbeat.unwrap_or_default());
         let mut batch = next_batch(&sender);
         for entry in &batch {
@@ -111,11 +112,11 @@ impl SentBatch {
     }
 }
 
-fn target_of(node: &Shared) -> u64 {
-    node.remotes.report(node.cluster_time()).targets[0].target
+fn target_of(node: &ReplicationParts) -> u64 {
+    node.remotes.report(node.cluster_clock.now()).targets[0].target
 }
 
-fn next_batch(node: &Shared) -> Vec<Invalidation> {
+fn next_batch(node: &ReplicationParts) -> Vec<Invalidation> {
     let batch = pin!(node.remotes.next_batch(target_of(node), 0, BATCH_KEYS));
     match batch.poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(batch) => batch,

@@ -1,12 +1,12 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::harness::world::World;
+use ringcached_cluster::epochs::EpochReport;
 use ringcached_namespace::NamespaceTable;
-use ringcached_node::testing::{Remotes, Shared};
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-
+use ringcached_remotes::Remotes;
 use ringcached_store::{FullWalk, Store};
 use ringcached_wire::SavedOutbox;
 
@@ -42,7 +42,7 @@ impl World {
         let Some(up) = up else {
             return snapshot;
         };
-        let store = &up.shared.store;
+        let store = &up.parts.store;
         snapshot.at = Some(now);
         snapshot.floor = store.flush_floor(now);
         store.prefix_floors_since(0, &mut |prefix, floor| {
@@ -66,16 +66,14 @@ impl World {
         snapshot.namespaces = Some(store.namespaces().into());
         snapshot.epochs = Some(ringcached_wire::encode_epochs(&up.controller.save_epochs()));
         snapshot.outbox =
-            up.shared.remotes.save(up.shared.cluster_time()).as_ref().map(SavedOutbox::to_bytes);
+            up.parts.remotes.save(up.parts.cluster_clock.now()).as_ref().map(SavedOutbox::to_bytes);
         snapshot
     }
 }
 
 impl Snapshot {
-    pub(crate) fn restore_epochs(&self, shared: &Shared) {
-        shared.set_saved_epochs(
-            self.epochs.as_ref().map(|bytes| ringcached_wire::decode_epochs(bytes).unwrap()),
-        );
+    pub(crate) fn epochs(&self) -> Option<EpochReport> {
+        self.epochs.as_ref().map(|bytes| ringcached_wire::decode_epochs(bytes).unwrap())
     }
 
     pub(crate) fn restore_outbox(&self, remotes: &Remotes) {

@@ -11,17 +11,18 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
-use ringcached_gossip::{Agent, ClusterTime, GossipConfig};
+use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
+use ringcached_frontend::Session;
+use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
-use ringcached_node::testing::{
-    ControlEffect, Controller, ControllerConfig, OutboxReporter, Session, Shared, SharedView,
-    SlotTransfer,
-};
+use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
 use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_random::Random;
+use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
+use ringcached_telemetry::Clock;
 use ringcached_wire::{FRAME_PREFIX_BYTES, Frames, Invalidate, Message, NodeGeneration};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -151,7 +152,8 @@ pub(crate) struct Up {
     transfer: SlotTransfer,
     reporter: OutboxReporter,
     pub(crate) agent: Agent,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) node: NodeParts,
+    pub(crate) parts: Arc<ReplicationParts>,
     pub(crate) links: BTreeMap<usize, LinkEnd>,
 }
 
@@ -199,7 +201,7 @@ pub(crate) enum Delivery {
     /// Rings that a node has computed; ignored if the node has restarted since.
     RingsBuilt {
         at: usize,
-        shared: Arc<Shared>,
+        parts: Arc<ReplicationParts>,
         built: Box<BuiltRings>,
     },
 }
@@ -375,7 +377,7 @@ impl World {
         let clock = Arc::clone(&self.clock);
         let skew_ms = self.nodes[number].skew_ms;
         let ticks =
-            Box::new(move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed) + skew_ms));
+            Clock::new(move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed) + skew_ms));
         let view = SharedView::new(ClusterView::settled(&ring));
         let read_from = self.read_from;
         let settings = Settings {
@@ -388,27 +390,35 @@ impl World {
             namespaces,
             ..Settings::default()
         };
-        let mut shared = Shared::new(store, view, settings, ticks);
+
         let clock = Arc::clone(&self.clock);
-        shared.elapsed =
-            Box::new(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
+        let ticks = ticks
+            .with_elapsed(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
         let clock = Arc::clone(&self.clock);
         let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
-        shared.wall_ms =
-            Box::new(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
-        let shared = Arc::new(shared.in_cluster(info.node, self.write_ack));
-        snapshot.restore_epochs(&shared);
-        let reporter = self.start_relay(&shared, snapshot);
+        let ticks = ticks
+            .with_wall_ms(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
+        store.keep_tombstones();
+        let node = NodeParts::new(
+            info.node,
+            settings,
+            store,
+            view,
+            ticks,
+            &NodeHost::in_cluster(self.write_ack),
+        );
+        let parts = Arc::clone(&node.replication);
+        let reporter = self.start_relay(&node, snapshot);
         let others = if has_seeds { self.nodes.len() } else { 0 };
         let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
         let config = self.controller_config(layout, &seeds);
         let mut agent =
             Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
         agent.set_seeds(&seeds, self.since_start());
-        let controller = Controller::new(config, info, &shared, 0);
-        let transfer = SlotTransfer::new(&shared, None);
+        let controller = node.controller(config, info, snapshot.epochs(), 0);
+        let transfer = SlotTransfer::new(&parts, &node.worker(parts.threads.transfer()), None);
         self.nodes[number].up =
-            Some(Up { controller, transfer, reporter, agent, shared, links: BTreeMap::new() });
+            Some(Up { controller, transfer, reporter, agent, node, parts, links: BTreeMap::new() });
         self.process_effects(number);
     }
 
@@ -425,6 +435,8 @@ impl World {
             bootstrap_wait_most_met: Duration::from_secs(2),
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
+            discovery: DiscoveryScope::default(),
+            min_nodes_for_writes: self.min_nodes_for_writes,
         }
     }
 
@@ -435,11 +447,12 @@ impl World {
     }
 
     /// As in a real node, the relay runs before the controller does.
-    fn start_relay(&self, shared: &Arc<Shared>, snapshot: &Snapshot) -> OutboxReporter {
-        let reporter = OutboxReporter::new(shared);
+    fn start_relay(&self, node: &NodeParts, snapshot: &Snapshot) -> OutboxReporter {
+        let parts = &node.replication;
+        let reporter = OutboxReporter::new(node);
         if let Some(config) = &self.remotes {
-            snapshot.restore_outbox(&shared.remotes);
-            shared.remotes.configure(config, shared.cluster_time());
+            snapshot.restore_outbox(&parts.remotes);
+            parts.remotes.configure(config, parts.cluster_clock.now());
             reporter.tick();
         }
         reporter
@@ -459,7 +472,7 @@ impl World {
 
     pub(super) fn reload_all(&self) {
         for up in self.nodes.iter().flat_map(|node| &node.up) {
-            up.shared.configure(self.options.clone());
+            up.node.control.configuration.configure(self.options.clone());
         }
     }
 
@@ -470,7 +483,7 @@ impl World {
             .iter()
             .filter(|node| node.incompatibility.is_none())
             .flat_map(|node| &node.up);
-        up.all(|up| up.shared.view.reader().view().settings().copies == self.options.copies)
+        up.all(|up| up.parts.view.reader().view().settings().copies == self.options.copies)
     }
 
     /// The node info that a node announces when it starts.
@@ -605,7 +618,7 @@ impl World {
     pub(crate) fn session(&self, number: usize) -> Session {
         // The controller counts as worker 0.
         let worker = 1 + self.sequence as usize % self.workers;
-        Session::new(&self.nodes[number].up.as_ref().unwrap().shared, worker)
+        self.nodes[number].up.as_ref().unwrap().node.session(worker)
     }
 
     /// Advances the clock by a millisecond and does everything that is due.
@@ -641,7 +654,7 @@ impl World {
             }
             let has_ttls = self.conditions != Conditions::Ample;
             if has_ttls && (now_ms + 300 * number as u64).is_multiple_of(CRAWL_MS) {
-                while !up.shared.store.crawl(now, 1000).finished {}
+                while !up.parts.store.crawl(now, 1000).finished {}
             }
             self.process_effects(number);
             self.continue_leaving(number);
@@ -675,11 +688,11 @@ impl World {
             return self.schedule(self.now_ms() + 1, again);
         }
         let Some(up) = &mut self.nodes[to].up else { return };
-        if unix_ms + PACKET_AGE_MS_MAX < up.shared.unix_ms() {
+        if unix_ms + PACKET_AGE_MS_MAX < up.parts.cluster_clock.unix_ms() {
             // The packet is rejected as too old, and the answer tells its sender the time.
             up.agent.send_time(address(from));
         } else {
-            up.shared.observe_time(unix_ms);
+            up.parts.cluster_clock.observe_time(unix_ms);
             up.agent.handle_packet(address(from), &bytes, since);
         }
         self.process_effects(to);
@@ -717,7 +730,7 @@ impl World {
                         "the frame is not a message"
                     );
                     while let Some(transmit) = up.controller.poll_transmit() {
-                        transmit.send(&up.shared);
+                        transmit.send(&up.parts.peers);
                     }
                 }
                 up.controller.handle_idle().unwrap();
@@ -738,7 +751,7 @@ impl World {
                     self.link(other, one, first, number);
                 }
             }
-            Delivery::RingsBuilt { at, shared, built } => self.finish_rings(at, &shared, *built),
+            Delivery::RingsBuilt { at, parts, built } => self.finish_rings(at, &parts, *built),
             Delivery::Ended { at, instance } => {
                 let Some(up) = &mut self.nodes[at].up else { return };
                 up.controller.handle_process_exit(instance, now);
@@ -759,12 +772,12 @@ impl World {
         }
     }
 
-    fn finish_rings(&mut self, at: usize, shared: &Arc<Shared>, mut built: BuiltRings) {
+    fn finish_rings(&mut self, at: usize, parts: &Arc<ReplicationParts>, mut built: BuiltRings) {
         if self.flawed_plans.contains(&at) {
             corrupt_plan(&mut built, id(at));
         }
         let up = self.nodes[at].up.as_mut();
-        let Some(up) = up.filter(|up| Arc::ptr_eq(&up.shared, shared)) else { return };
+        let Some(up) = up.filter(|up| Arc::ptr_eq(&up.parts, parts)) else { return };
         up.controller.handle_built_rings(built).unwrap();
         self.process_effects(at);
     }
@@ -831,7 +844,7 @@ impl World {
     }
 
     fn send_packet(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
-        let unix_ms = self.nodes[from].up.as_ref().map_or(0, |up| up.shared.unix_ms());
+        let unix_ms = self.nodes[from].up.as_ref().map_or(0, |up| up.parts.cluster_clock.unix_ms());
         if self.random.below(100) as u64 >= self.loss && !self.cuts.contains(&(from, to)) {
             if (self.random.below(100) as u64) < self.duplicates {
                 let at = self.now_ms() + 1 + self.random.below(300) as u64;
@@ -852,7 +865,7 @@ impl World {
                 up.controller.handle_event(&event, now).unwrap();
             }
             while let Some(transmit) = up.controller.poll_transmit() {
-                transmit.send(&up.shared);
+                transmit.send(&up.parts.peers);
             }
             let mut effects = Vec::new();
             while let Some(effect) = up.controller.poll_effect() {
@@ -874,8 +887,7 @@ impl World {
                 packets.push(packet);
             }
             let Some(up) = &mut self.nodes[number].up else { return };
-            let build =
-                up.controller.poll_ring_build().map(|build| (Arc::clone(&up.shared), build));
+            let build = up.controller.poll_ring_build().map(|build| (Arc::clone(&up.parts), build));
             let ended = up.links.iter().filter(|(_, link_end)| link_end.link.is_ended());
             let ended: Vec<usize> = ended.map(|(&peer, _)| peer).collect();
             let sent: Vec<(usize, u64, Vec<u8>)> = up
@@ -891,10 +903,10 @@ impl World {
             for peer in ended {
                 self.drop_link(number, peer);
             }
-            if let Some((shared, job)) = build {
+            if let Some((parts, job)) = build {
                 let at = self.now_ms() + self.delay();
                 let rings = Box::new(job.build());
-                self.schedule(at, Delivery::RingsBuilt { at: number, shared, built: rings });
+                self.schedule(at, Delivery::RingsBuilt { at: number, parts, built: rings });
             }
             for (to, bytes) in packets {
                 self.send_packet(number, usize::from(to.port()) - 1000, bytes);

@@ -12,7 +12,7 @@ const SLOW_READS_MAX: usize = 8;
 
 /// A key with this primary and this other owner.
 pub(crate) fn key_owned_by(world: &World, primary: usize, other: usize) -> String {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let has_these_owners = |key: &String| {
         let owners =

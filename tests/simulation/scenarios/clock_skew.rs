@@ -3,7 +3,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use ringcached_node::testing::ControlEffect;
+use ringcached_control::ControlEffect;
 use std::sync::atomic::Ordering;
 
 const HOUR_MS: u64 = 3_600_000;

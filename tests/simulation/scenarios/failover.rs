@@ -13,7 +13,7 @@ const SLOW: usize = 2;
 
 /// A key with these owners, in this order.
 fn key_owned_by(world: &World, owners: [usize; 3]) -> String {
-    let mut reader = world.nodes[PRIMARY].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[PRIMARY].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let has_these_owners = |key: &String| {
         let actual =

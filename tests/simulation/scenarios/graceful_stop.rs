@@ -39,7 +39,7 @@ fn items_sent(world: &mut World, nodes: &[usize]) -> u64 {
 }
 
 fn owns(world: &World, node: usize) -> bool {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     !reader.view().slots_of(id(node)).is_empty()
 }
 

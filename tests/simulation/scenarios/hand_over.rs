@@ -5,7 +5,7 @@ use crate::harness::run::{Plan, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
-use ringcached_node::testing::HAND_OVER_MS;
+use ringcached_control::HAND_OVER_MS;
 use ringcached_ring::NodeId;
 
 /// A node returns to the old owners once the coordinator has noticed the timeout and its message

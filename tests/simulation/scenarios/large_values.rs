@@ -5,9 +5,11 @@ use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, THREE};
+use ringcached_calls::REPLY_BYTES_HIGH;
 use ringcached_connections::{ConnectionHandler, Next, Output};
-use ringcached_node::testing::{BATCH_BYTES_HIGH, REPLY_BYTES_HIGH, Session};
+use ringcached_frontend::Session;
 use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_replication::BATCH_BYTES_HIGH;
 
 const VALUE_BYTES: usize = 60_000;
 
@@ -22,7 +24,7 @@ fn world(plan: &Plan) -> (World, Vec<usize>) {
     let value = "x".repeat(VALUE_BYTES);
     ask(&mut world, &mut Client::new(0), &format!("set key 0 0 {VALUE_BYTES}\r\n{value}\r\n"));
     wait_until_settled(&mut world, 3, "once all owners have it");
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let all = || 0..world.nodes.len();
     let number = |owner| all().find(|&node| id(node) == view.node(owner));
@@ -34,7 +36,12 @@ fn world(plan: &Plan) -> (World, Vec<usize>) {
 
 /// Values that all nodes have read for clients.
 fn values_read(world: &World) -> u64 {
-    world.nodes.iter().filter_map(|node| node.up.as_ref()).map(|up| up.shared.sums().get_hits).sum()
+    world
+        .nodes
+        .iter()
+        .filter_map(|node| node.up.as_ref())
+        .map(|up| up.parts.telemetry.stats.sums().get_hits)
+        .sum()
 }
 
 fn multiget() -> String {

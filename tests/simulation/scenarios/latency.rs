@@ -5,7 +5,7 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::World;
 use ringcached_gossip::GossipConfig;
-use ringcached_node::testing::Sums;
+use ringcached_telemetry::Sums;
 
 /// One-way delay between continents.
 const FAR_MS: u64 = 80;
@@ -19,7 +19,7 @@ fn world(latency_ms: u64, gossip: GossipConfig) -> World {
 }
 
 fn sums(world: &World) -> Sums {
-    world.nodes[0].up.as_ref().unwrap().shared.sums()
+    world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums()
 }
 
 fn breakers_opened(world: &mut World) -> String {

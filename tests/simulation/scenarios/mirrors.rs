@@ -262,9 +262,9 @@ fn a_read_gets_the_value_if_its_mirror_has_another_one_under_that_version() {
     // The read may be hedged, so either owner can answer it.
     for owner in owners(&world, "hot") {
         let now = world.now_at(owner);
-        let shared = &world.nodes[owner].up.as_ref().unwrap().shared;
-        let store = &shared.store;
-        let hash = shared.view.reader().view().hash(b"hot");
+        let parts = &world.nodes[owner].up.as_ref().unwrap().parts;
+        let store = &parts.store;
+        let hash = parts.view.reader().view().hash(b"hot");
         let key = HashedKey { key: Key::new(b"hot").unwrap(), hash };
         let version = store.find(key.hash, now, |_, item| item.meta().version).unwrap();
         assert!(store.discard(key.hash, version));
@@ -385,7 +385,7 @@ fn reads_of_a_mirror_keep_the_item_alive_at_its_owners() {
     }
     assert!(sum_counter(&world, |sums| sums.reads_from_mirror) > 100);
     for owner in owners {
-        assert!(world.nodes[owner].up.as_ref().unwrap().shared.store.stats().evicted > 0);
+        assert!(world.nodes[owner].up.as_ref().unwrap().parts.store.stats().evicted > 0);
         assert_eq!(local_answer(&mut world, owner).as_deref(), Some(OLD), "at node {owner}");
     }
 }
@@ -433,9 +433,11 @@ fn busiest_over_mean(plan: &Plan) -> f64 {
                 clients.retain_mut(|client| client.poll(&world).is_none());
             }
         }
-        let nodes = world.nodes.iter().map(|node| &node.up.as_ref().unwrap().shared);
+        let nodes = world.nodes.iter().map(|node| &node.up.as_ref().unwrap().parts);
         let work = nodes.map(|node| {
-            node.sums().cmd_get + node.sums().reads_forwarded + node.sums_for_peers().cmd_get
+            node.telemetry.stats.sums().cmd_get
+                + node.telemetry.stats.sums().reads_forwarded
+                + node.telemetry.stats.sums_for_peers().cmd_get
         });
         work.collect()
     };

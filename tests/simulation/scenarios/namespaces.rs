@@ -46,8 +46,8 @@ fn copies(world: &World) -> usize {
     let on_node = |node: usize| {
         let Some(up) = &world.nodes[node].up else { return 0 };
         let has_item = |number: &usize| {
-            let hash = up.shared.view.reader().view().hash(format!("app:{number}").as_bytes());
-            up.shared.store.find(hash, world.now_at(node), |_, item| item.is_tombstone())
+            let hash = up.parts.view.reader().view().hash(format!("app:{number}").as_bytes());
+            up.parts.store.find(hash, world.now_at(node), |_, item| item.is_tombstone())
                 == Some(false)
         };
         (0..KEYS).filter(has_item).count()
@@ -59,7 +59,7 @@ fn copies(world: &World) -> usize {
 fn an_outdated_node_changes_nothing_even_after_it_has_been_alone() {
     let mut world = World::new(1, &Plan { nodes: 5, grace_ms: 5000, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");
-    let node = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+    let node = Arc::clone(&world.nodes[0].up.as_ref().unwrap().node.control.configuration);
     let outdated = node.options_in_force();
     world.change_copies(3);
     world.set_namespaces("new,prefix=n");

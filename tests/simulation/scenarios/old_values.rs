@@ -102,10 +102,10 @@ fn old_copies_on(world: &World, node: usize, keys: Range<usize>) -> usize {
     let Some(up) = &world.nodes[node].up else { return 0 };
     let mut count = 0;
     for key in keys.map(|number| format!("key-{number}")) {
-        let hash = up.shared.view.reader().view().hash(key.as_bytes());
+        let hash = up.parts.view.reader().view().hash(key.as_bytes());
         let mut value = Vec::new();
         let now = world.now_at(node);
-        up.shared.store.find(hash, now, |_, item| {
+        up.parts.store.find(hash, now, |_, item| {
             if !item.meta().expiry.has_passed(now) {
                 item.append_value(&mut value);
             }
@@ -614,11 +614,11 @@ fn a_value_does_not_come_back_through_an_owner_that_catches_up() {
         let mut scene = Scene::new(&Plan { copies: 3, ..THREE }, absence, ABSENCE_MS);
         write(&mut scene.world, 0, CHANGED, short_lived);
         scene.world.kill(1);
-        let first = Arc::clone(&scene.world.nodes[0].up.as_ref().unwrap().shared);
-        first.transfers().unwrap().pause();
+        let first = Arc::clone(&scene.world.nodes[0].up.as_ref().unwrap().parts);
+        first.repairs.transfers.pause();
         scene.world.start(1, true);
         let mut world = scene.end_absence();
-        first.transfers().unwrap().resume();
+        first.repairs.transfers.resume();
         wait_until_settled(&mut world, 1, "at the end");
         assert_eq!(old_copies(&world, CHANGED), 0, "{absence:?}");
         assert_eq!(old_copies(&world, UNCHANGED), 3 * UNCHANGED.len(), "{absence:?}");
@@ -638,7 +638,7 @@ fn a_value_does_not_come_back_from_a_purge_that_is_under_way() {
         }
         write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
         world.add_node();
-        let first = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
+        let first = Arc::clone(&world.nodes[0].up.as_ref().unwrap().parts);
         while first.store.stats().items > PURGED_ITEMS as u64 - 1000 {
             world.step();
         }
@@ -694,7 +694,7 @@ fn control_transfers<R>(
     control: impl Fn(&Transfers) -> R,
 ) {
     for node in nodes {
-        control(world.nodes[node].up.as_ref().unwrap().shared.transfers().unwrap());
+        control(&world.nodes[node].up.as_ref().unwrap().parts.repairs.transfers);
     }
 }
 
@@ -761,7 +761,7 @@ fn the_first_owner_keeps_its_items_when_fallback_nodes_take_over_again() {
 
 /// The node that is the primary of all slots without an owner.
 fn oldest_node(world: &World) -> usize {
-    let mut reader = world.nodes[2].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[2].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     (0..world.nodes.len()).find(|&node| view.is_fallback_primary(id(node))).unwrap()
 }
@@ -839,7 +839,7 @@ fn owners_keep_their_items_while_one_fallback_node_lasts() {
 }
 
 fn fallback_nodes(world: &World) -> Vec<usize> {
-    let mut reader = world.nodes[2].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[2].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let nodes = (0..world.nodes.len()).filter(|&node| !view.fallback_slots(id(node)).is_empty());
     let nodes: Vec<usize> = nodes.collect();
@@ -872,13 +872,13 @@ fn a_node_keeps_its_items_if_the_other_owner_finished_its_restart_out_of_sight()
         let mut world = World::new(seed, &THREE);
         wait_until_settled(&mut world, seed, "at the start");
         write(&mut world, 0, UNCHANGED, |key| format!("set {key} 0 0 3\r\nold\r\n"));
-        let slow = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
-        slow.transfers().unwrap().pause();
+        let slow = Arc::clone(&world.nodes[0].up.as_ref().unwrap().parts);
+        slow.repairs.transfers.pause();
         world.kill(1);
         world.start(1, true);
         advance(&mut world, 2000);
         world.partition(|node| node == AWAY);
-        slow.transfers().unwrap().resume();
+        slow.repairs.transfers.resume();
         advance(&mut world, 12_000);
         world.heal();
         wait_until_settled(&mut world, seed, "at the end");
@@ -978,7 +978,7 @@ fn items_that_arrive_after_a_newer_write_was_evicted_are_sent_again() {
     world.start(AWAY, true);
     wait_until(&mut world, "the first items", |world| old_copies_on(world, AWAY, UNCHANGED) > 0);
     // The items from the other nodes are still on their way.
-    let store = &world.nodes[AWAY].up.as_ref().unwrap().shared.store;
+    let store = &world.nodes[AWAY].up.as_ref().unwrap().parts.store;
     let evicted = store.fence(world.now_at(AWAY));
     (0..store.slots()).for_each(|slot| store.forgotten().raise(slot, evicted));
     wait_until_settled(&mut world, 1, "at the end");
@@ -1014,7 +1014,7 @@ fn a_full_node_takes_the_items_that_only_a_stalled_owner_had_during_its_restart(
     advance(&mut world, 8000);
     world.start(1, true);
     advance(&mut world, 5000);
-    let restarted = Arc::clone(&world.nodes[1].up.as_ref().unwrap().shared);
+    let restarted = Arc::clone(&world.nodes[1].up.as_ref().unwrap().parts);
     let store = &restarted.store;
     let value = "x".repeat(1000);
     for first in (1000..20_000).step_by(100).take_while(|_| !store.is_nearly_full()) {

@@ -18,7 +18,7 @@ fn world() -> World {
 
 /// A key that only nodes 1 and 2 own.
 fn key(world: &World) -> String {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let has_these_owners = |key: &String| {
         let owners = view.read_owners(view.hash(key.as_bytes()));
@@ -44,7 +44,7 @@ fn wait_until_all_know_of_the_deaths(world: &mut World) {
 }
 
 fn requests_without_owner(world: &World) -> u64 {
-    world.nodes[0].up.as_ref().unwrap().shared.sums().requests_without_owner
+    world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums().requests_without_owner
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn without_owners(seed: u64, plan: &Plan) -> (World, Vec<String>, Vec<Client>) {
 
 /// Stores keys that only nodes 1 and 2 own. Returns them with a client of each other node.
 fn keys_of_one_and_two(world: &mut World, plan: &Plan) -> (Vec<String>, Vec<Client>) {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let has_these_owners = |key: &String| {
         let owners = view.read_owners(view.hash(key.as_bytes()));
@@ -245,7 +245,7 @@ fn writes_to_fallback_nodes_reach_the_new_owners() {
             }
             advance(&mut world, 50);
         }
-        let view = world.nodes[0].up.as_ref().unwrap().shared.view.reader().view().nodes().len();
+        let view = world.nodes[0].up.as_ref().unwrap().parts.view.reader().view().nodes().len();
         assert_eq!(view, 3, "seed {seed}: down nodes should own no slots");
     }
 }

@@ -18,7 +18,7 @@ const ROUND_MS: u64 = 245_000;
 
 /// The first `count` keys, each with its owners, the primary first.
 fn keys(world: &World, count: usize) -> Vec<(String, Vec<usize>)> {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let number = |owner| (0..world.nodes.len()).find(|&node| id(node) == view.node(owner));
     let owners = |key: &String| -> Vec<usize> {
@@ -37,9 +37,9 @@ fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&[u8]>)
     let cas = version.0;
     let lease = RecacheState::default();
     let body = value.map(|value| ReplicatedBody { flags, cas, lease, value });
-    let hash = up.shared.view.reader().view().hash(key.as_bytes());
+    let hash = up.parts.view.reader().view().hash(key.as_bytes());
     let item = ReplicatedItem { version, expiry: Expiry::Never, body };
-    let _ = up.shared.store.merge(
+    let _ = up.parts.store.merge(
         HashedKey { hash, key: Key::new(key.as_bytes()).unwrap() },
         now,
         &item,
@@ -118,7 +118,7 @@ fn evicted_items_are_not_sent_again() {
             }
         }
     }
-    let evicted = |node: usize| world.nodes[node].up.as_ref().unwrap().shared.store.stats().evicted;
+    let evicted = |node: usize| world.nodes[node].up.as_ref().unwrap().parts.store.stats().evicted;
     assert!(evicted(2) > 0 && !world.replica_differences().is_empty());
     let compared = sum(&mut world, "slots_compared");
     let moved = sum(&mut world, "moved_items");
@@ -139,7 +139,7 @@ fn replicas_converge_soon_after_a_quick_restart() {
     }
     let pause = |world: &World, is_paused| {
         for up in world.nodes.iter().flat_map(|node| &node.up) {
-            let transfers = up.shared.transfers().unwrap();
+            let transfers = &up.parts.repairs.transfers;
             if is_paused { transfers.pause() } else { transfers.resume() }
         }
     };

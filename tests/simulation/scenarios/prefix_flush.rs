@@ -48,7 +48,7 @@ fn flush(world: &mut World, node: usize) {
 }
 
 fn store(world: &World, node: usize) -> &Store {
-    &world.nodes[node].up.as_ref().unwrap().shared.store
+    &world.nodes[node].up.as_ref().unwrap().parts.store
 }
 
 /// The hits under each prefix, which have to be the same through every node, once all serve again.

@@ -5,9 +5,10 @@ use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::{FIVE, FIVE_PRIMARY_READS};
 use ringcached_connections::{ConnectionHandler, Output};
-use ringcached_node::testing::BATCH_BYTES_HIGH;
 use ringcached_protocol::item::Request;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
+use ringcached_replication::BATCH_BYTES_HIGH;
+use ringcached_telemetry::Sums;
 use ringcached_wire::{Execute, ForwardedRequest, Message, Reply, Role};
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ fn world(plan: &Plan) -> World {
 
 /// The owners of a key, the primary first.
 pub(crate) fn owners(world: &World, key: &str) -> Vec<usize> {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let number = |owner| (0..world.nodes.len()).find(|&node| id(node) == view.node(owner));
     view.read_owners(view.hash(key.as_bytes())).iter().filter_map(number).collect()
@@ -34,12 +35,9 @@ fn unsent(world: &World, node: usize) -> usize {
 }
 
 /// The sum of a counter over all nodes.
-pub(crate) fn sum_counter(
-    world: &World,
-    counter: impl Fn(&ringcached_node::testing::Sums) -> u64,
-) -> u64 {
+pub(crate) fn sum_counter(world: &World, counter: impl Fn(&Sums) -> u64) -> u64 {
     let up = world.nodes.iter().filter_map(|node| node.up.as_ref());
-    up.map(|up| counter(&up.shared.sums())).sum()
+    up.map(|up| counter(&up.parts.telemetry.stats.sums())).sum()
 }
 
 #[test]
@@ -86,10 +84,10 @@ fn a_replica_that_lacks_an_item_asks_the_primary() {
     let mut world = world(&Plan { zones: 3, ..FIVE });
     ask(&mut world, &mut Client::new(0), "set key 0 0 1\r\nx\r\n");
     for &replica in &owners(&world, "key")[1..] {
-        let shared = &world.nodes[replica].up.as_ref().unwrap().shared;
-        let hash = shared.view.reader().view().hash(b"key");
-        let version = shared.store.find(hash, shared.now(), |_, item| item.meta().version);
-        assert!(shared.store.discard(hash, version.unwrap()));
+        let parts = &world.nodes[replica].up.as_ref().unwrap().parts;
+        let hash = parts.view.reader().view().hash(b"key");
+        let version = parts.store.find(hash, parts.clock.now(), |_, item| item.meta().version);
+        assert!(parts.store.discard(hash, version.unwrap()));
     }
     world.has_delay_spikes = false;
     for node in 0..5 {
@@ -184,9 +182,9 @@ fn reads_do_not_wait_for_a_replica_that_is_catching_up() {
     let key = (0..).map(|number| format!("key-{number}"));
     let key = key.into_iter().find(|key| owners(&world, key)[0] == 0).unwrap();
     ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
-    let sources = [0, 1].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
+    let sources = [0, 1].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().parts));
     for source in &sources {
-        source.transfers().unwrap().pause();
+        source.repairs.transfers.pause();
     }
     world.kill(2);
     advance(&mut world, 3000);

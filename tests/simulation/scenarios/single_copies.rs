@@ -79,7 +79,9 @@ impl BusyCluster {
 
     /// If the network delays a primary's answer, a replica answers instead, and may lack a cold item.
     fn hits_at_primaries(&mut self, prefix: &str) -> usize {
-        let hedged = |world: &World| world.nodes[0].up.as_ref().unwrap().shared.sums().reads_hedged;
+        let hedged = |world: &World| {
+            world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums().reads_hedged
+        };
         for _ in 0..10 {
             let before = hedged(&self.world);
             let hits = self.successes(0, &format!("mg {prefix}:KEY\r\n"));

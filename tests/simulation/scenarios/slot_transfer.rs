@@ -17,7 +17,7 @@ const VALUE_BYTES: usize = 30_000;
 
 /// Keys with these owners, the primary first.
 fn keys(world: &World, owners: [usize; 2]) -> Vec<String> {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let has_these_owners = |key: &String| {
         let actual =
@@ -183,7 +183,7 @@ fn a_repeated_request_does_not_restart_a_transfer() {
 
 /// The owners of a key in the ring that reads use.
 fn owners(world: &World, key: &str) -> BTreeSet<NodeId> {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     view.read_owners(view.hash(key.as_bytes())).iter().map(|owner| view.node(owner)).collect()
 }
@@ -240,8 +240,8 @@ fn a_paused_transfer_resumes_where_it_stopped() {
         wait_until_settled(&mut world, seed, "at the start");
         let stored_keys = keys(&world, [0, 1]);
         store(&mut world, &stored_keys, &"x".repeat(VALUE_BYTES));
-        let source = Arc::clone(&world.nodes[0].up.as_ref().unwrap().shared);
-        let transfers = source.transfers().unwrap();
+        let source = Arc::clone(&world.nodes[0].up.as_ref().unwrap().parts);
+        let transfers = &source.repairs.transfers;
         let items_sent =
             || transfers.progress().into_iter().find(|it| it.to == id(1)).map(|it| it.items);
         world.kill(1);
@@ -283,8 +283,8 @@ fn a_ring_change_continues_as_soon_as_transfers_finish() {
         let stored_keys = keys(&world, [0, 1]);
         store(&mut world, &stored_keys, &"x".repeat(VALUE_BYTES));
         let sources =
-            [0, 1, 2].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().shared));
-        let transfers = sources.each_ref().map(|source| source.transfers().unwrap());
+            [0, 1, 2].map(|node| Arc::clone(&world.nodes[node].up.as_ref().unwrap().parts));
+        let transfers = sources.each_ref().map(|source| &source.repairs.transfers);
         for transfers in &transfers {
             transfers.pause();
         }
@@ -324,10 +324,10 @@ fn a_node_does_not_serve_while_its_sync_is_paused() {
     let stored_keys = keys(&world, [0, 1]);
     store(&mut world, &stored_keys, "value");
     let has = |world: &World, key: &str| {
-        let shared = &world.nodes[1].up.as_ref().unwrap().shared;
-        let hash = shared.view.reader().view().hash(key.as_bytes());
+        let parts = &world.nodes[1].up.as_ref().unwrap().parts;
+        let hash = parts.view.reader().view().hash(key.as_bytes());
         let key = Key::new(key.as_bytes()).unwrap();
-        shared.store.peek(HashedKey { key, hash }, world.now_at(1), |_| ()).is_some()
+        parts.store.peek(HashedKey { key, hash }, world.now_at(1), |_| ()).is_some()
     };
     assert!(stored_keys.iter().all(|key| has(&world, key)));
     world.stall(1, 20_000);
@@ -342,19 +342,18 @@ fn a_node_does_not_serve_while_its_sync_is_paused() {
     }
     store(&mut world, others, "other");
     for node in [0, 2] {
-        world.nodes[node].up.as_ref().unwrap().shared.transfers().unwrap().pause();
+        world.nodes[node].up.as_ref().unwrap().parts.repairs.transfers.pause();
     }
     let until = world.now_ms() + 10_000;
     while world.now_ms() < until {
         world.step();
     }
-    let transfers =
-        |node: usize| world.nodes[node].up.as_ref().unwrap().shared.transfers().unwrap();
+    let transfers = |node: usize| &world.nodes[node].up.as_ref().unwrap().parts.repairs.transfers;
     assert!(
         [0, 2].iter().any(|&node| !transfers(node).progress().is_empty()) && !world.is_settled()
     );
     for node in [0, 2] {
-        world.nodes[node].up.as_ref().unwrap().shared.transfers().unwrap().resume();
+        world.nodes[node].up.as_ref().unwrap().parts.repairs.transfers.resume();
     }
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(world.replica_differences(), Vec::<String>::new());

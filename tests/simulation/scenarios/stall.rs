@@ -19,7 +19,7 @@ fn world(plan: &Plan, gossip: GossipConfig) -> World {
 
 /// The owners of a key, the primary first.
 fn owners(world: &World, key: &str) -> Vec<usize> {
-    let mut reader = world.nodes[0].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[0].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     let number = |owner| (0..world.nodes.len()).find(|&node| id(node) == view.node(owner));
     view.read_owners(view.hash(key.as_bytes())).iter().filter_map(number).collect()

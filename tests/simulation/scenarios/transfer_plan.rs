@@ -4,7 +4,7 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_cluster::{BuiltRings, PlanFlaw, RingPhase};
-use ringcached_node::testing::{ControlEffect, PHASE_WAIT_LOG_MS};
+use ringcached_control::{ControlEffect, PHASE_WAIT_LOG_MS};
 use ringcached_ring::NodeId;
 
 const KEYS: usize = 50;

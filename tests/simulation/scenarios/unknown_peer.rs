@@ -8,7 +8,7 @@ use ringcached_cluster::MemberEvent;
 
 /// Whether `node` counts `other` among the nodes that take copies.
 fn replicates_to(world: &World, node: usize, other: usize) -> bool {
-    let mut reader = world.nodes[node].up.as_ref().unwrap().shared.view.reader();
+    let mut reader = world.nodes[node].up.as_ref().unwrap().parts.view.reader();
     let view = reader.view();
     view.roster().is_available(id(other))
 }

@@ -58,7 +58,7 @@ impl Scene {
             if let Some(up) = &self.world.nodes[node].up
                 && fault != Some(Impairment::HungThread)
             {
-                up.shared.heartbeats.beat(1, self.world.now_at(node));
+                up.parts.telemetry.heartbeats.beat(1, self.world.now_at(node));
             }
         }
         self.world.step();

@@ -3,7 +3,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use ringcached_node::testing::ControlEffect;
+use ringcached_control::ControlEffect;
 
 const KEYS: usize = 40;
 

@@ -120,7 +120,7 @@ impl Ledger {
     pub(super) fn follow_sides(&mut self, world: &World) {
         for (number, node) in world.nodes.iter().enumerate() {
             let Some(up) = &node.up else { continue };
-            let mut reader = up.shared.view.reader();
+            let mut reader = up.parts.view.reader();
             let view = reader.view();
             if view.is_changing()
                 && [NodeState::Serving, NodeState::Leaving].contains(&up.controller.info().state)
@@ -154,7 +154,7 @@ impl Ledger {
     pub(super) fn excuse_failure(&mut self, victim: usize, world: &World) {
         let mut side = side_of(world, victim);
         side.remove(&victim);
-        let mut reader = world.nodes[victim].up.as_ref().unwrap().shared.view.reader();
+        let mut reader = world.nodes[victim].up.as_ref().unwrap().parts.view.reader();
         let view = reader.view();
         let is_last_awake = !(0..world.nodes.len())
             .any(|node| node != victim && side_of(world, node).contains(&node));
@@ -213,7 +213,7 @@ impl Ledger {
 /// The nodes that serve together with this one, both in its view and in fact.
 pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
     let Some(up) = &world.nodes[node].up else { return BTreeSet::new() };
-    let mut reader = up.shared.view.reader();
+    let mut reader = up.parts.view.reader();
     let roster = reader.view().roster();
     let serves = |other| roster.index_of(id(other)).is_some_and(|index| roster.executes(index));
     (0..world.nodes.len())
@@ -222,7 +222,7 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
 }
 
 fn view_of(world: &World, node: usize) -> ClusterView {
-    world.nodes[node].up.as_ref().unwrap().shared.view.reader().view().clone()
+    world.nodes[node].up.as_ref().unwrap().parts.view.reader().view().clone()
 }
 
 fn is_on_ring(view: &ClusterView, node: NodeId) -> bool {
@@ -247,9 +247,10 @@ pub(super) fn copies_of(world: &World, key: &str) -> String {
 }
 
 fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
-    let shared = &world.nodes[node].up.as_ref()?.shared;
-    let key = HashedKey::new(shared.settings.layout.seed, Key::new(key.as_bytes()).unwrap());
-    shared.store.peek(key, shared.now(), |item| {
+    let parts = &world.nodes[node].up.as_ref()?.parts;
+    let key =
+        HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
+    parts.store.peek(key, parts.clock.now(), |item| {
         let mut value = Vec::new();
         item.append_value(&mut value);
         value

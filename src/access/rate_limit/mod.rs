@@ -1,0 +1,295 @@
+//! Limits the requests per second of each client, of each user, and of all clients together. Requests
+//! from other nodes do not count here: the node that received them has counted them.
+
+pub(crate) mod bucket;
+
+use bucket::{FillRate, FullAt};
+use ringcached_connections::ClientAddress;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Maximum clients with a rate limit of their own, including clients that disconnected within the
+/// last second. They take some megabytes. All further clients share one limit.
+const RATED_CLIENTS_MAX: usize = 1 << 16;
+
+/// The pause between two removals of disconnected clients. A client's bucket is full again after
+/// this time.
+const SWEEP_PAUSE: Duration = Duration::from_secs(1);
+
+/// The limits of a node, and how much of them its clients have used.
+#[derive(Debug, Default)]
+pub struct RateLimits {
+    limits: Mutex<Limits>,
+    /// How often the limits were changed. It may wrap.
+    version: AtomicU16,
+}
+
+#[derive(Debug, Default)]
+struct Limits {
+    requests_per_s: RequestsPerS,
+    node: Option<Arc<Bucket>>,
+    clients: ClientBuckets,
+}
+
+/// The most requests per second; none means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestsPerS {
+    /// Those of each client.
+    pub client: Option<NonZeroU32>,
+    /// Those of all clients together.
+    pub node: Option<NonZeroU32>,
+}
+
+/// A token bucket that several threads share.
+#[derive(Debug)]
+pub struct Bucket {
+    rate: FillRate,
+    full_at: AtomicU64,
+}
+
+/// A client; all its connections share one limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LimitedClient {
+    /// All connections through the Unix socket.
+    Unix,
+    V4(u32),
+    /// The first 64 bits of the address: a machine may choose the others freely.
+    V6(u64),
+}
+
+#[derive(Debug, Default)]
+struct ClientBuckets {
+    known: BTreeMap<LimitedClient, Arc<Bucket>>,
+    /// The shared bucket of all clients beyond [`RATED_CLIENTS_MAX`].
+    rest: Option<Arc<Bucket>>,
+    next_sweep: Duration,
+}
+
+/// The limits that the requests of one connection count against.
+#[derive(Clone, Debug, Default)]
+pub struct Allowance {
+    client: Option<Arc<Bucket>>,
+    /// The limit of the user that the client has logged in as.
+    pub user: Option<Arc<Bucket>>,
+    node: Option<Arc<Bucket>>,
+}
+
+impl RateLimits {
+    pub fn new(requests_per_s: RequestsPerS) -> Self {
+        let limits = Self::default();
+        if requests_per_s != RequestsPerS::default() {
+            limits.set(requests_per_s);
+        }
+        limits
+    }
+
+    /// Sets the limits. Connections have to ask for their allowance again.
+    pub fn set(&self, requests_per_s: RequestsPerS) {
+        let node = requests_per_s.node.map(|requests| Arc::new(Bucket::per_s(requests)));
+        *self.limits.locked() = Limits { requests_per_s, node, clients: ClientBuckets::default() };
+        self.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// The present limits.
+    pub fn requests_per_s(&self) -> RequestsPerS {
+        self.limits.locked().requests_per_s
+    }
+
+    /// A number that changes whenever the limits do. It begins with zero if there are none.
+    #[inline]
+    pub fn version(&self) -> u16 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// The limits of a connection. All connections of one client share them.
+    pub fn allowance(&self, peer: &ClientAddress, now: Duration) -> Allowance {
+        let mut limits = self.limits.locked();
+        let rate = limits.requests_per_s.client.map(FillRate::per_s);
+        let client = rate.map(|rate| limits.clients.bucket(LimitedClient::of(peer), rate, now));
+        Allowance { client, user: None, node: limits.node.clone() }
+    }
+}
+
+impl Allowance {
+    /// Whether no limit applies.
+    pub fn is_unlimited(&self) -> bool {
+        self.client.is_none() && self.user.is_none() && self.node.is_none()
+    }
+
+    /// Takes this many requests from the limits, and returns whether they are admitted.
+    pub fn admits(&self, requests: u32, now: Duration) -> bool {
+        if requests == 0 {
+            return true;
+        }
+        let now_ns = nanos(now);
+        let buckets = [&self.client, &self.user, &self.node].map(Option::as_ref);
+        let full = buckets
+            .iter()
+            .position(|bucket| bucket.is_some_and(|bucket| !bucket.take(requests, now_ns)));
+        let Some(full) = full else { return true };
+        // Requests that one limit refuses are not taken from the others.
+        buckets[..full].iter().flatten().for_each(|bucket| bucket.give_back(requests));
+        false
+    }
+}
+
+impl Bucket {
+    fn new(rate: FillRate) -> Self {
+        Self { rate, full_at: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn per_s(requests: NonZeroU32) -> Self {
+        Self::new(FillRate::per_s(requests))
+    }
+
+    fn take(&self, requests: u32, now_ns: u64) -> bool {
+        let left = |full_at| Some(self.rate.take(FullAt(full_at), requests, now_ns)?.0);
+        self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left).is_ok()
+    }
+
+    fn give_back(&self, requests: u32) {
+        let left = |full_at| Some(self.rate.give_back(FullAt(full_at), requests).0);
+        // The closure never refuses, so this cannot fail.
+        let _ = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
+    }
+
+    fn is_full(&self, now_ns: u64) -> bool {
+        self.full_at.load(Ordering::Relaxed) <= now_ns
+    }
+}
+
+impl LimitedClient {
+    pub(crate) fn of(peer: &ClientAddress) -> Self {
+        let address = match peer {
+            ClientAddress::Unix => return Self::Unix,
+            ClientAddress::V4(address) => IpAddr::V4(*address.ip()),
+            ClientAddress::V6(address) => IpAddr::V6(*address.ip()).to_canonical(),
+        };
+        match address {
+            IpAddr::V4(address) => Self::V4(address.to_bits()),
+            IpAddr::V6(address) => Self::V6((address.to_bits() >> 64) as u64),
+        }
+    }
+}
+
+impl ClientBuckets {
+    fn bucket(&mut self, client: LimitedClient, rate: FillRate, now: Duration) -> Arc<Bucket> {
+        if let Some(bucket) = self.known.get(&client) {
+            return Arc::clone(bucket);
+        }
+        if self.known.len() >= RATED_CLIENTS_MAX && now >= self.next_sweep {
+            self.next_sweep = now + SWEEP_PAUSE;
+            let now_ns = nanos(now);
+            // A full bucket equals a new one.
+            self.known.retain(|_, bucket| Arc::strong_count(bucket) > 1 || !bucket.is_full(now_ns));
+        }
+        let bucket = || Arc::new(Bucket::new(rate));
+        let bucket = match self.known.len() {
+            RATED_CLIENTS_MAX.. => self.rest.get_or_insert_with(bucket),
+            _ => self.known.entry(client).or_insert_with(bucket),
+        };
+        Arc::clone(bucket)
+    }
+}
+
+fn nanos(since_start: Duration) -> u64 {
+    since_start.as_nanos() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::{Ipv4Addr, SocketAddr};
+
+    fn rates(node: u32, client: u32) -> RateLimits {
+        let [node, client] = [node, client].map(NonZeroU32::new);
+        RateLimits::new(RequestsPerS { client, node })
+    }
+
+    fn peer(address: &str) -> ClientAddress {
+        ClientAddress::from(SocketAddr::new(address.parse().unwrap(), 7))
+    }
+
+    fn at(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// How many requests pass at once.
+    fn passed(allowance: &Allowance, ms: u64) -> usize {
+        (0..1000).take_while(|_| allowance.admits(1, at(ms))).count()
+    }
+
+    #[test]
+    fn connections_of_one_client_count_together() {
+        let rates = rates(0, 10);
+        for (one, same, other) in [
+            ("10.0.0.1", "10.0.0.1", "10.0.0.2"),
+            ("2001:db8::1", "2001:db8::ffff:1", "2001:db8:0:1::1"),
+            ("::ffff:10.0.0.3", "10.0.0.3", "::ffff:10.0.0.4"),
+        ] {
+            let of = |address: &str| rates.allowance(&peer(address), at(0));
+            assert_eq!(passed(&of(one), 0), 10, "{one}");
+            assert_eq!(passed(&of(same), 0), 0, "{same}");
+            assert_eq!(passed(&of(other), 0), 10, "{other}");
+            assert_eq!(passed(&of(same), 500), 5, "{same}");
+        }
+        let unix = rates.allowance(&ClientAddress::Unix, at(0));
+        assert_eq!(passed(&unix, 0), 10);
+    }
+
+    #[test]
+    fn all_clients_count_for_the_node() {
+        let rates = rates(15, 10);
+        let one = rates.allowance(&peer("10.0.0.1"), at(0));
+        let other = rates.allowance(&peer("10.0.0.2"), at(0));
+        assert_eq!((passed(&one, 0), passed(&other, 0)), (10, 5));
+        // Requests that the node's limit refuses are not taken from the client's.
+        assert_eq!(passed(&other, 200), 3);
+        assert_eq!(passed(&other, 500), 4);
+        let rates = self::rates(15, 0);
+        let unlimited = rates.allowance(&peer("10.0.0.1"), at(0));
+        assert_eq!(passed(&unlimited, 0), 15);
+    }
+
+    #[test]
+    fn a_reconnected_client_keeps_its_bucket() {
+        let rates = rates(0, 10);
+        assert_eq!(passed(&rates.allowance(&peer("10.0.0.1"), at(0)), 0), 10);
+        assert_eq!(passed(&rates.allowance(&peer("10.0.0.1"), at(1)), 1), 0);
+    }
+
+    #[test]
+    fn zero_requests_are_always_admitted() {
+        let allowance = rates(1, 1).allowance(&ClientAddress::Unix, at(0));
+        assert!(allowance.admits(100, at(0)) && allowance.admits(0, at(0)));
+        assert!(!allowance.admits(1, at(0)));
+    }
+
+    #[test]
+    fn many_clients_take_bounded_memory() {
+        let rates = rates(0, 1);
+        let of = |number: u32, ms| {
+            let address = IpAddr::V4(Ipv4Addr::from_bits(number));
+            rates.allowance(&ClientAddress::from(SocketAddr::new(address, 7)), at(ms))
+        };
+        let known = || rates.limits.locked().clients.known.len();
+        let stays = of(1, 0);
+        for number in 0..RATED_CLIENTS_MAX as u32 {
+            assert!(of(number, 0).admits(1, at(0)));
+        }
+        assert_eq!(known(), RATED_CLIENTS_MAX);
+        // New clients share one bucket until those before them have full buckets again.
+        let one = of(1 << 30, 500);
+        let other = of(2 << 30, 500);
+        assert!(one.admits(1, at(500)) && !other.admits(1, at(500)));
+        assert_eq!(known(), RATED_CLIENTS_MAX);
+        assert!(of(2 << 30, 1500).admits(1, at(1500)));
+        assert_eq!(known(), 2);
+        assert!(Arc::ptr_eq(stays.client.as_ref().unwrap(), of(1, 1500).client.as_ref().unwrap()));
+    }
+}

@@ -1,0 +1,253 @@
+//! The users of a node: how they log in, and what they may do.
+
+mod check_queue;
+pub(crate) mod password;
+pub(crate) mod rights;
+
+pub(crate) use password::Password;
+pub(crate) use rights::Rights;
+
+use crate::rate_limit::{Bucket, LimitedClient};
+use check_queue::{CheckQueue, PasswordCheck};
+use ring::hmac;
+use ring::rand::SystemRandom;
+use ringcached_connections::ClientAddress;
+use std::fmt;
+use std::num::NonZeroU32;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::task::{Context, Poll, Waker};
+use subtle::{Choice, ConstantTimeEq};
+use tokio::sync::oneshot;
+
+/// The name of the user whose rights apply to clients that did not log in.
+pub const DEFAULT_USER: &str = "default";
+
+/// A user that clients can log in as.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The name.
+    pub name: Box<[u8]>,
+    /// The password. Without one, clients log in by a TLS certificate with the user's name. The
+    /// user [`DEFAULT_USER`] then applies to all other clients.
+    pub password: Option<Password>,
+    /// What the user may do.
+    pub rights: Rights,
+    /// The most requests per second of all clients of the user together; none means no limit.
+    pub rate_limit: Option<NonZeroU32>,
+}
+
+/// The users of a node. All clones share them, also after [`Users::replace`].
+#[derive(Clone)]
+pub struct Users(Arc<SharedUsers>);
+
+struct SharedUsers {
+    list: RwLock<Arc<[Arc<ActiveUser>]>>,
+    /// How often the list was replaced.
+    version: AtomicU64,
+    /// Authenticates the passwords that were checked.
+    key: hmac::Key,
+    queue: CheckQueue,
+}
+
+/// A user with what its connections share.
+pub struct ActiveUser {
+    pub user: User,
+    /// Whether these are the rights of clients that did not log in.
+    pub is_default: bool,
+    /// The rate limit of the user.
+    pub bucket: Option<Arc<Bucket>>,
+    key: hmac::Key,
+    /// The password after its first check, hashed with a key that only this process has. Later
+    /// logins are compared with it, which is fast.
+    checked: OnceLock<hmac::Tag>,
+}
+
+/// The result of a login.
+#[derive(Debug)]
+pub enum LoginResult {
+    /// The login succeeded as this user, or failed.
+    Done(Option<Arc<ActiveUser>>),
+    /// The password is being checked.
+    Pending(oneshot::Receiver<Option<Arc<ActiveUser>>>),
+}
+
+impl LoginResult {
+    /// Whether the check is over. If not, `waker` is woken when it is.
+    pub fn is_over(&mut self, waker: &Waker) -> bool {
+        if let Self::Pending(check) = self
+            && let Poll::Ready(user) = Pin::new(check).poll(&mut Context::from_waker(waker))
+        {
+            // Without a reply, the password could not be checked.
+            *self = Self::Done(user.ok().flatten());
+        }
+        matches!(self, Self::Done(_))
+    }
+}
+
+impl Users {
+    /// Creates the users of a node.
+    ///
+    /// # Panics
+    /// If the system has no random numbers.
+    #[must_use]
+    pub fn new(users: impl IntoIterator<Item = User>) -> Self {
+        let key = new_key();
+        Self(Arc::new(SharedUsers {
+            list: RwLock::new(active(users, &key)),
+            version: AtomicU64::new(0),
+            key,
+            queue: CheckQueue::default(),
+        }))
+    }
+
+    /// Replaces all users. Clients that are logged in get their new rights. Those whose user is
+    /// gone, or has another password, have to log in again.
+    pub fn replace(&self, users: impl IntoIterator<Item = User>) {
+        let users = active(users, &self.0.key);
+        *self.0.list.write().unwrap_or_else(PoisonError::into_inner) = users;
+        self.0.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// The number of users.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.list().len()
+    }
+
+    /// A user that clients can only log in as by a certificate, if there is one.
+    #[must_use]
+    pub fn needs_certificate(&self) -> Option<String> {
+        let list = self.list();
+        let found = list.iter().find(|it| it.user.password.is_none() && !it.is_default);
+        found.map(|it| String::from_utf8_lossy(&it.user.name).into_owned())
+    }
+
+    /// A number that changes whenever the users do.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.0.version.load(Ordering::Acquire)
+    }
+
+    fn list(&self) -> Arc<[Arc<ActiveUser>]> {
+        Arc::clone(&self.0.list.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Logs in by name and password. Only the first login of a user with a hashed password has to
+    /// wait for its check, and failed ones.
+    pub fn log_in(&self, name: &[u8], password: &[u8], from: &ClientAddress) -> LoginResult {
+        let list = self.list();
+        let named = list.iter().find(|it| it.has_hash() && *it.user.name == *name);
+        let known = named.filter(|it| it.is_checked(password));
+        if let Some(user) = known.or_else(|| find_plain(&list, name, password)) {
+            return LoginResult::Done(Some(Arc::clone(user)));
+        }
+        // If no user has this name, another one's hash takes the client as much time.
+        let Some(user) = named.or_else(|| list.iter().find(|it| it.has_hash())) else {
+            return LoginResult::Done(None);
+        };
+        let (reply, result) = oneshot::channel();
+        let check = PasswordCheck {
+            user: Arc::clone(user),
+            is_named: named.is_some(),
+            password: password.into(),
+            reply,
+        };
+        self.0.queue.add(LimitedClient::of(from), check);
+        LoginResult::Pending(result)
+    }
+
+    /// The present rights of a user that a client has logged in as by password. None if the client
+    /// has to log in again.
+    pub fn renewed(&self, old: &ActiveUser) -> Option<Arc<ActiveUser>> {
+        let is_same = |it: &&Arc<ActiveUser>| {
+            it.user.name == old.user.name && it.user.password == old.user.password
+        };
+        self.list().iter().find(is_same).filter(|it| it.user.password.is_some()).cloned()
+    }
+
+    /// The user of a client that shows a certificate with these names, and else the default user, if
+    /// there is one.
+    pub fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
+        let list = self.list();
+        let find = |name: &str| {
+            let is_match = |it: &&Arc<ActiveUser>| {
+                *it.user.name == *name.as_bytes() && it.user.password.is_none()
+            };
+            list.iter().find(is_match).cloned()
+        };
+        names.iter().find_map(|name| find(name)).or_else(|| find(DEFAULT_USER))
+    }
+}
+
+fn new_key() -> hmac::Key {
+    let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
+    key.expect("the system has random numbers")
+}
+
+fn active(users: impl IntoIterator<Item = User>, key: &hmac::Key) -> Arc<[Arc<ActiveUser>]> {
+    let active = |user: User| {
+        let bucket = user.rate_limit.map(|requests| Arc::new(Bucket::per_s(requests)));
+        let is_default = *user.name == *DEFAULT_USER.as_bytes() && user.password.is_none();
+        let key = key.clone();
+        let checked = OnceLock::new();
+        Arc::new(ActiveUser { user, is_default, bucket, key, checked })
+    };
+    users.into_iter().map(active).collect()
+}
+
+/// The user with this name and plain password. The time it takes reveals nothing but lengths.
+fn find_plain<'a>(
+    list: &'a [Arc<ActiveUser>],
+    name: &[u8],
+    password: &[u8],
+) -> Option<&'a Arc<ActiveUser>> {
+    let is_match = |it: &ActiveUser| match &it.user.password {
+        Some(plain @ Password::Plain(_)) => {
+            it.user.name.ct_eq(name) & Choice::from(u8::from(plain.matches(password)))
+        }
+        _ => Choice::from(0),
+    };
+    list.iter().fold(None, |found, it| if is_match(it).into() { Some(it) } else { found })
+}
+
+impl ActiveUser {
+    fn has_hash(&self) -> bool {
+        matches!(self.user.password, Some(Password::Hash(_)))
+    }
+
+    /// Whether this password was checked before, and is right.
+    fn is_checked(&self, password: &[u8]) -> bool {
+        let checked = self.checked.get();
+        checked.is_some_and(|tag| hmac::verify(&self.key, password, tag.as_ref()).is_ok())
+    }
+
+    /// Checks a password, which takes long if it was not checked before.
+    fn verify(&self, password: &[u8]) -> bool {
+        if self.is_checked(password) {
+            return true;
+        }
+        let is_valid = self.matches(password);
+        if is_valid {
+            self.checked.get_or_init(|| hmac::sign(&self.key, password));
+        }
+        is_valid
+    }
+
+    fn matches(&self, password: &[u8]) -> bool {
+        self.user.password.as_ref().is_some_and(|own| own.matches(password))
+    }
+}
+
+impl fmt::Debug for ActiveUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ActiveUser({})", self.user.name.escape_ascii())
+    }
+}
+
+impl fmt::Debug for Users {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Users({})", self.count())
+    }
+}

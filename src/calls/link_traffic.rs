@@ -1,0 +1,55 @@
+//! The bytes that this node sends to other nodes, within its zone and beyond it.
+
+use ringcached_links::Link;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use std::sync::{Arc, Mutex};
+
+/// Adds up what all links have sent. They count for themselves, so sending costs nothing here.
+#[derive(Debug, Default)]
+pub(crate) struct LinkTraffic(Mutex<CountedLinks>);
+
+#[derive(Debug, Default)]
+struct CountedLinks {
+    /// Each link, with the bytes of it that are in `sums`.
+    links: Vec<(Arc<Link>, u64)>,
+    sums: SentBytes,
+}
+
+/// Bytes of UDP payload.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SentBytes {
+    pub in_zone: u64,
+    pub across_zones: u64,
+}
+
+impl LinkTraffic {
+    pub(crate) fn add(&self, link: &Arc<Link>) {
+        self.0.locked().links.push((Arc::clone(link), 0));
+    }
+
+    /// Counts the rest of what a link has sent, and lets go of it.
+    pub(crate) fn remove(&self, link: &Arc<Link>, is_in_other_zone: bool) {
+        let CountedLinks { links, sums } = &mut *self.0.locked();
+        if let Some(at) = links.iter().position(|(other, _)| Arc::ptr_eq(other, link)) {
+            let (_, counted) = links.swap_remove(at);
+            sums.add(link.bytes_sent().saturating_sub(counted), is_in_other_zone);
+        }
+    }
+
+    pub(crate) fn sums(&self, is_in_other_zone: impl Fn(NodeId) -> bool) -> SentBytes {
+        let CountedLinks { links, sums } = &mut *self.0.locked();
+        for (link, counted) in links {
+            let sent = link.bytes_sent();
+            sums.add(sent.saturating_sub(*counted), is_in_other_zone(link.node()));
+            *counted = sent;
+        }
+        *sums
+    }
+}
+
+impl SentBytes {
+    fn add(&mut self, bytes: u64, is_in_other_zone: bool) {
+        *(if is_in_other_zone { &mut self.across_zones } else { &mut self.in_zone }) += bytes;
+    }
+}

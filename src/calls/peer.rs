@@ -1,0 +1,532 @@
+//! One other node: the links to it and the calls in flight.
+
+use crate::completion::{CallOutcome, HeldCall};
+use crate::latency::PeerLatency;
+use crate::table::{Call, CallTable, Holding};
+use ringcached_links::{CALL_MS, Link, SendRefused};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::Locked;
+use ringcached_wire::BULK_LANE;
+use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// One other node.
+#[derive(Debug)]
+pub struct Peer {
+    pub node: NodeId,
+    /// One link for each lane of this node, by lane number, and one for slot transfers.
+    links: Box<[PeerLink]>,
+    latency: PeerLatency,
+    /// The last measured network round trip in microseconds.
+    round_trip_us: AtomicU64,
+    measured_ms: AtomicU64,
+    failed_calls: AtomicU64,
+}
+
+/// The interval between two measurements of the round trip.
+const MEASURE_MS: u64 = 200;
+
+/// A link with its calls, and copies of what can be read without the lock.
+#[derive(Debug)]
+struct PeerLink {
+    state: Mutex<LinkCalls>,
+    /// See [`LinkCalls::waiting_since_ms`].
+    waiting_since_ms: AtomicU64,
+    has_link: AtomicBool,
+}
+
+/// A locked link. Dropping it updates the copies that other threads read.
+struct LockedCalls<'a> {
+    state: MutexGuard<'a, LinkCalls>,
+    copies: &'a PeerLink,
+}
+
+/// The calls in flight on one link.
+#[derive(Debug, Default)]
+struct LinkCalls {
+    link: Option<Arc<Link>>,
+    calls: CallTable,
+    /// The time of the first call since the link was last idle, in Unix milliseconds.
+    first_call_ms: u64,
+    /// The time of the last reply, in Unix milliseconds.
+    last_reply_ms: u64,
+}
+
+impl LinkCalls {
+    /// Whether no reply has come for `ms` milliseconds.
+    fn is_slow(&self, now: Timestamp, ms: u64) -> bool {
+        now.unix_ms() >= self.last_reply_ms.saturating_add(ms)
+    }
+
+    /// Since when calls have waited without any reply; `u64::MAX` if no call is in flight.
+    fn waiting_since_ms(&self) -> u64 {
+        match self.calls.len() {
+            0 => u64::MAX,
+            _ => self.first_call_ms.max(self.last_reply_ms),
+        }
+    }
+}
+
+impl Default for PeerLink {
+    fn default() -> Self {
+        let state = LinkCalls::default();
+        let waiting_since_ms = AtomicU64::new(state.waiting_since_ms());
+        Self { state: Mutex::new(state), waiting_since_ms, has_link: AtomicBool::new(false) }
+    }
+}
+
+impl Deref for LockedCalls<'_> {
+    type Target = LinkCalls;
+
+    fn deref(&self) -> &LinkCalls {
+        &self.state
+    }
+}
+
+impl DerefMut for LockedCalls<'_> {
+    fn deref_mut(&mut self) -> &mut LinkCalls {
+        &mut self.state
+    }
+}
+
+impl Drop for LockedCalls<'_> {
+    fn drop(&mut self) {
+        self.copies.waiting_since_ms.store(self.state.waiting_since_ms(), Ordering::Relaxed);
+        self.copies.has_link.store(self.state.link.is_some(), Ordering::Relaxed);
+    }
+}
+
+/// A call that has failed. It goes to the [`CallObserver`](crate::CallObserver).
+#[derive(Debug)]
+pub struct FailedCall {
+    pub keys: Vec<KeyHash>,
+    /// Whether their writes count although the node may still have the older values.
+    pub is_missed: bool,
+    /// Whether their writes cannot have been acknowledged yet.
+    pub is_awaited: bool,
+    /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
+    pub held: Option<HeldCall>,
+}
+
+impl Peer {
+    pub(crate) fn new(node: NodeId, lanes: usize) -> Self {
+        let links = std::iter::repeat_with(PeerLink::default).take(lanes.max(1) + 1).collect();
+        Self {
+            node,
+            links,
+            latency: PeerLatency::unknown(),
+            round_trip_us: AtomicU64::new(0),
+            measured_ms: AtomicU64::new(0),
+            failed_calls: AtomicU64::new(0),
+        }
+    }
+
+    /// Sends a call on the link of a lane, or on the first link if that lane has none. `send`
+    /// puts the message with a call number on the link.
+    #[inline]
+    pub fn call(
+        &self,
+        lane: usize,
+        call: Call,
+        send: impl FnOnce(u32, &Link) -> Result<(), SendRefused>,
+    ) -> Result<(), FailedCall> {
+        let mut state = self.lock_lane(lane);
+        let Some(link) = state.link.clone() else {
+            drop(state);
+            return Err(unsent(call));
+        };
+        if state.calls.len() == 0 {
+            state.first_call_ms = started_ms(&call);
+        }
+        let number = match state.calls.begin(call) {
+            Ok(number) => number,
+            Err(call) => {
+                drop(state);
+                return Err(unsent(call));
+            }
+        };
+        // Sent under the lock: a reply cannot arrive before the call is in the table, and calls go
+        // out in the order of their numbers.
+        if send(number, &link).is_ok() {
+            return Ok(());
+        }
+        let call = state.calls.end(number);
+        drop(state);
+        call.map_or(Ok(()), |call| Err(unsent(call)))
+    }
+
+    /// Sends a message without a reply. It is lost if there is no link or no room.
+    pub fn send(&self, write: impl FnOnce(&mut Vec<u8>)) {
+        let link = self.lock_first().link.clone();
+        _ = link.map(|link| link.send(write));
+    }
+
+    /// Whether the node has sent no reply on this lane for `ms` milliseconds. A node that answers
+    /// other calls is only busy, and a hedged read would just add load.
+    pub fn is_slow(&self, lane: usize, now: Timestamp, ms: u64) -> bool {
+        self.lock_lane(lane).is_slow(now, ms)
+    }
+
+    /// Whether calls on this lane have waited without any reply since this time.
+    pub(crate) fn has_waited_since(&self, lane: usize, since: Timestamp) -> bool {
+        self.lock_lane(lane).waiting_since_ms() <= since.unix_ms()
+    }
+
+    /// Whether calls have waited without any reply for longer than a read waits. A node without
+    /// calls is never silent.
+    pub fn is_silent(&self, now: Timestamp) -> bool {
+        let lanes = &self.links[..self.links.len() - 1];
+        let since_ms = lanes.iter().map(|link| link.waiting_since_ms.load(Ordering::Relaxed));
+        let since_ms = since_ms.min().unwrap_or(u64::MAX);
+        now.unix_ms() >= since_ms.saturating_add(self.hedge_after_ms())
+    }
+
+    /// How long a read waits for this node before it asks another owner.
+    pub fn hedge_after_ms(&self) -> u64 {
+        self.latency.hedge_after_ms()
+    }
+
+    /// The network round trip; zero if it is not known yet.
+    pub fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
+    }
+
+    /// Whether a call on this lane would be sent.
+    pub(crate) fn is_linked_on(&self, lane: usize) -> bool {
+        self.lock_lane(lane).link.as_ref().is_some_and(|link| !link.is_ended())
+    }
+
+    /// Notes that data has arrived on this link.
+    pub fn note_progress(&self, link: &Link, now: Timestamp) {
+        if let Some(mut state) = self.lock_link(link) {
+            state.last_reply_ms = now.unix_ms();
+        }
+    }
+
+    /// Ends a call with the outcome that its reply gives. Returns the mirrors that it has invalidated.
+    #[inline]
+    pub fn answered(
+        &self,
+        link: &Link,
+        number: u32,
+        outcome: CallOutcome,
+        now: Timestamp,
+    ) -> Result<Vec<Holding>, FailedCall> {
+        let call = self.lock_link(link).and_then(|mut state| {
+            state.last_reply_ms = now.unix_ms();
+            state.calls.end(number)
+        });
+        // The call has already ended, for example at its deadline.
+        let Some(call) = call else { return Ok(Vec::new()) };
+        self.latency.note(now.unix_ms().saturating_sub(started_ms(&call)), now);
+        match outcome {
+            CallOutcome::Refused | CallOutcome::NoRoom => Err(self.fail(call, outcome)),
+            // The copy of a write that comes too late is as good as evicted.
+            CallOutcome::Answered(_) if !call.keys.is_empty() => {
+                call.end(CallOutcome::Accepted);
+                Ok(call.holdings)
+            }
+            outcome => {
+                call.end(outcome);
+                Ok(call.holdings)
+            }
+        }
+    }
+
+    /// Installs a new link. Calls on the old one are lost.
+    pub fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+        let state = self.lock_link(link);
+        state.map_or_else(Vec::new, |state| self.relink(state, Some(Arc::clone(link))))
+    }
+
+    /// Removes a broken link, unless a newer one has replaced it.
+    pub fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+        let is_current = |state: &LockedCalls<'_>| {
+            state.link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
+        };
+        let state = self.lock_link(link).filter(is_current);
+        state.map_or_else(Vec::new, |state| self.relink(state, None))
+    }
+
+    /// Replaces a link. All calls on the old link are lost.
+    fn relink(&self, mut state: LockedCalls<'_>, link: Option<Arc<Link>>) -> Vec<FailedCall> {
+        state.link = link;
+        let calls = state.calls.all();
+        drop(state);
+        calls.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
+    }
+
+    /// Ends the links to a node that has just been declared down. After a network partition, a link
+    /// would send again what was lost, and the node would execute old requests on old copies.
+    pub(crate) fn end_links(&self) {
+        for state in self.lock_all() {
+            if let Some(link) = &state.link {
+                link.end("the node was declared down");
+            }
+        }
+    }
+
+    /// Ends the links to generations of the node before this one.
+    pub fn end_links_before(&self, generation: u64) {
+        for state in self.lock_all() {
+            if let Some(link) = state.link.as_ref().filter(|link| link.generation() < generation) {
+                link.end("the node has a new generation");
+            }
+        }
+    }
+
+    /// Ends all calls to a node that is down.
+    pub fn give_up(&self) -> Vec<FailedCall> {
+        let calls: Vec<Call> = self.lock_all().flat_map(|mut state| state.calls.all()).collect();
+        calls.into_iter().map(|call| self.fail(call, CallOutcome::PeerDown)).collect()
+    }
+
+    /// Ends and counts a call that was sent in vain.
+    fn fail(&self, call: Call, outcome: CallOutcome) -> FailedCall {
+        self.failed_calls.fetch_add(1, Ordering::Relaxed);
+        failed(call, outcome)
+    }
+
+    /// The number of calls that the node refused or did not answer. Calls that were never sent do
+    /// not count.
+    pub fn failed_calls(&self) -> u64 {
+        self.failed_calls.load(Ordering::Relaxed)
+    }
+
+    /// Updates the round trip, but not often, because reading it takes a lock.
+    fn measure(&self, link: &Link, now: Timestamp) {
+        let now_ms = now.unix_ms();
+        if now_ms >= self.measured_ms.load(Ordering::Relaxed).saturating_add(MEASURE_MS) {
+            let round_trip_us = link.round_trip().as_micros() as u64;
+            self.round_trip_us.store(round_trip_us, Ordering::Relaxed);
+            self.measured_ms.store(now_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the calls past their deadline, and sends messages that waited for others. A worker's link
+    /// ends too if nothing has arrived on it in all that time, so that its calls take the first link.
+    pub fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
+        let mut overdue = Vec::new();
+        let workers = 1..self.links.len() - 1;
+        for (lane, mut state) in self.lock_all().enumerate() {
+            let link = state.link.clone();
+            let mut expired = state.calls.overdue(now);
+            let is_dead = !expired.is_empty() && state.is_slow(now, CALL_MS);
+            drop(state);
+            overdue.append(&mut expired);
+            if let Some(link) = link {
+                if is_dead && workers.contains(&lane) {
+                    link.end("no call on it was answered");
+                }
+                link.flush();
+                self.measure(&link, now);
+            }
+        }
+        overdue.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
+    }
+
+    pub fn is_linked(&self) -> bool {
+        self.lock_first().link.as_ref().is_some_and(|link| !link.is_ended())
+    }
+
+    /// The number of this node's lanes that have a link of their own.
+    pub fn linked_lanes(&self) -> usize {
+        self.lanes().skip(1).filter(|state| state.link.is_some()).count()
+    }
+
+    /// The calls in flight that carry copies of new writes, by lane and number. With
+    /// `includes_requests`, those that forward requests too.
+    pub fn in_flight(&self, includes_requests: bool) -> Vec<(usize, u32)> {
+        let is_match =
+            |call: &Call| !call.keys.is_empty() || includes_requests && call.has_requests;
+        let links = self.lanes().enumerate();
+        let numbers = |(lane, state): (usize, LockedCalls<'_>)| {
+            state.calls.numbers_matching(is_match).map(|number| (lane, number)).collect::<Vec<_>>()
+        };
+        links.flat_map(numbers).collect()
+    }
+
+    pub fn is_in_flight(&self, lane: usize, number: u32) -> bool {
+        lock(&self.links[lane]).calls.is_in_flight(number)
+    }
+
+    /// The number of calls in flight.
+    pub fn calls(&self) -> usize {
+        self.lock_all().map(|state| state.calls.len()).sum()
+    }
+
+    /// The number of calls in flight on the first link and on that for slot transfers.
+    pub fn calls_of_no_worker(&self) -> usize {
+        let links = [self.links.first(), self.links.last()].into_iter().flatten();
+        links.map(|link| lock(link).calls.len()).sum()
+    }
+
+    /// The calls of a link. `None` for a lane that only the other node has: it then runs more
+    /// threads than this one, and only it sends calls there.
+    fn lock_link(&self, link: &Link) -> Option<LockedCalls<'_>> {
+        let (bulk, lanes) = self.links.split_last()?;
+        let peer_link = match link.lane() {
+            BULK_LANE => Some(bulk),
+            lane => lanes.get(usize::from(lane)),
+        };
+        peer_link.map(lock)
+    }
+
+    /// The address for slot transfers to this node, and the node's generation.
+    pub fn bulk_address(&self) -> Option<(SocketAddr, u64)> {
+        let link = self.lock_first().link.clone()?;
+        Some((link.bulk()?, link.generation()))
+    }
+
+    /// Whether there is a link for slot transfers.
+    pub fn has_bulk_link(&self) -> bool {
+        self.links.last().is_some_and(|link| lock(link).link.is_some())
+    }
+
+    /// The calls of a lane. Workers share the first link only if it works while their own does not.
+    fn lock_lane(&self, lane: usize) -> LockedCalls<'_> {
+        let has_first = || self.links[0].has_link.load(Ordering::Relaxed);
+        let state = self.links.get(lane).map(lock).filter(|it| it.link.is_some() || !has_first());
+        state.unwrap_or_else(|| self.lock_first())
+    }
+
+    fn lock_first(&self) -> LockedCalls<'_> {
+        lock(&self.links[0])
+    }
+
+    /// All links except the one for slot transfers.
+    fn lanes(&self) -> impl Iterator<Item = LockedCalls<'_>> {
+        self.lock_all().take(self.links.len() - 1)
+    }
+
+    /// At most one link is locked at a time, as long as the caller drops each before the next.
+    fn lock_all(&self) -> impl Iterator<Item = LockedCalls<'_>> {
+        self.links.iter().map(lock)
+    }
+}
+
+fn lock(link: &PeerLink) -> LockedCalls<'_> {
+    let state = link.state.locked();
+    LockedCalls { state, copies: link }
+}
+
+/// The start of a call in Unix milliseconds.
+fn started_ms(call: &Call) -> u64 {
+    call.deadline.unix_ms().saturating_sub(CALL_MS)
+}
+
+fn unsent(call: Call) -> FailedCall {
+    failed(call, CallOutcome::Unsent)
+}
+
+pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
+    let is_missed = match outcome {
+        CallOutcome::PeerDown => !call.keys.is_empty(),
+        CallOutcome::NoRoom => false,
+        _ => call.is_optional,
+    };
+    let is_awaited = !call.keys.is_empty() && !call.is_optional;
+    let later = match outcome {
+        _ if !call.holdings.is_empty() => CallOutcome::ReadLeaseOver,
+        CallOutcome::PeerDown if !call.keys.is_empty() => CallOutcome::PeerDown,
+        outcome => {
+            call.end(outcome);
+            return FailedCall { keys: call.keys, is_missed, is_awaited, held: None };
+        }
+    };
+    let (completion, number) = call.waiter;
+    FailedCall {
+        keys: call.keys,
+        is_missed,
+        is_awaited,
+        held: Some(HeldCall::new(completion, number, later)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::completion::Completion;
+
+    fn begin_call(peer: &Peer, now_ms: u64) -> Result<u32, FailedCall> {
+        let now = Timestamp::from_unix_ms(now_ms);
+        let call = Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, now);
+        let mut number = 0;
+        let send = |call_number, _: &Link| {
+            number = call_number;
+            Ok(())
+        };
+        peer.call(0, call, send).map(|()| number)
+    }
+
+    #[test]
+    fn only_a_node_with_unanswered_calls_is_silent() {
+        let peer = Peer::new(NodeId(1), 1);
+        let at = Timestamp::from_unix_ms;
+        let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+        drop(peer.linked(&link));
+        let begin_call = |now_ms| begin_call(&peer, now_ms).unwrap();
+        // A fast answer shows that the node is near.
+        let fast = begin_call(4000);
+        peer.answered(&link, fast, CallOutcome::Accepted, at(4001)).unwrap();
+        assert!(!peer.is_silent(at(5000)), "no call is in flight");
+        let first = begin_call(5000);
+        assert!(!peer.is_silent(at(5024)) && peer.is_silent(at(5025)));
+        let second = begin_call(5030);
+        peer.answered(&link, first, CallOutcome::Accepted, at(5040)).unwrap();
+        assert!(!peer.is_silent(at(5064)) && peer.is_silent(at(5065)), "one call is left");
+        peer.answered(&link, second, CallOutcome::Accepted, at(5070)).unwrap();
+        assert!(!peer.is_silent(at(9000)), "all calls were answered");
+    }
+
+    #[test]
+    fn calls_on_a_lane_are_those_of_its_worker() {
+        let peer = Peer::new(NodeId(1), 2);
+        drop(peer.linked(&Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}))));
+        begin_call(&peer, 0).unwrap();
+        assert_eq!(peer.calls_of_no_worker(), 1);
+        std::mem::swap(&mut lock(&peer.links[0]).calls, &mut lock(&peer.links[1]).calls);
+        assert_eq!((peer.calls(), peer.calls_of_no_worker()), (1, 0));
+    }
+
+    #[test]
+    fn only_a_workers_link_ends_when_it_answers_nothing() {
+        let at = Timestamp::from_unix_ms;
+        let is_ended = |lane: usize, answered_ms| {
+            let peer = Peer::new(NodeId(1), 2);
+            let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+            drop(peer.linked(&link));
+            begin_call(&peer, 5000).unwrap();
+            peer.note_progress(&link, at(answered_ms));
+            let first = std::mem::take(&mut *lock(&peer.links[0]));
+            *lock(&peer.links[lane]) = first;
+            assert_eq!(peer.tick(at(5000 + CALL_MS)).len(), 1);
+            link.is_ended()
+        };
+        assert!(is_ended(1, 4999));
+        assert!(!is_ended(1, 5001), "the node is only slow");
+        assert!(!is_ended(0, 4999) && !is_ended(2, 4999), "these have keep-alives");
+    }
+
+    #[test]
+    fn calls_sent_in_vain_are_counted() {
+        let peer = Peer::new(NodeId(1), 1);
+        let at = Timestamp::from_unix_ms;
+        assert!(begin_call(&peer, 0).is_err(), "there is no link");
+        assert_eq!(peer.failed_calls(), 0);
+        let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
+        drop(peer.linked(&link));
+        let calls = [0, 1, 2].map(|now_ms| begin_call(&peer, now_ms).unwrap());
+        peer.answered(&link, calls[0], CallOutcome::Accepted, at(3)).unwrap();
+        assert!(peer.answered(&link, calls[1], CallOutcome::Refused, at(3)).is_err());
+        assert_eq!(peer.failed_calls(), 1);
+        assert_eq!(peer.tick(at(2 + CALL_MS)).len(), 1, "it is not answered in time");
+        begin_call(&peer, 3).unwrap();
+        assert_eq!(peer.unlinked(&link).len(), 1);
+        assert_eq!(peer.failed_calls(), 3);
+    }
+}

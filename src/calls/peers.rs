@@ -1,0 +1,277 @@
+//! The calls to the other nodes, and what is known of them.
+
+use crate::breaker::{BREAKER_FAILURES, Breakers};
+use crate::completion::{CallOutcome, Completion};
+use crate::link_traffic::{LinkTraffic, SentBytes};
+use crate::overview::OverviewCell;
+use crate::peer::{FailedCall, Peer};
+use crate::reach::UnreachableNodes;
+use crate::table::{Call, Holding};
+use crate::wall_clocks::WallClocks;
+use ringcached_links::Link;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_sync::{Published, Subscriber};
+use ringcached_wire::{BULK_LANE, Message};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tracing::{info, warn};
+
+/// Is told what has become of calls and links, on whichever thread finds out.
+pub trait CallObserver: fmt::Debug + Send + Sync {
+    /// A call has failed. If it is [held](FailedCall::held), the observer has to end it.
+    fn failed(&self, node: NodeId, call: FailedCall);
+
+    /// A node has dropped these mirrors.
+    fn invalidated(&self, holdings: &[Holding]);
+
+    /// A link for slot transfers has opened.
+    fn bulk_link_opened(&self);
+}
+
+/// Peers by their IDs.
+pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
+
+/// The nodes that this one has had a link to.
+#[derive(Debug)]
+pub struct Peers {
+    /// The number of this node's lanes, without the one for slot transfers.
+    lanes: usize,
+    by_id: Published<PeerMap>,
+    breakers: Breakers,
+    unreachable: UnreachableNodes,
+    wall_clocks: WallClocks,
+    traffic: LinkTraffic,
+    /// For the names and zones of the nodes.
+    overviews: Arc<OverviewCell>,
+    observer: Box<dyn CallObserver>,
+}
+
+impl Peers {
+    /// `lanes` counts those of the control thread and the workers.
+    pub fn new(
+        lanes: usize,
+        overviews: &Arc<OverviewCell>,
+        observer: impl CallObserver + 'static,
+    ) -> Self {
+        Self {
+            lanes,
+            by_id: Published::default(),
+            breakers: Breakers::default(),
+            unreachable: UnreachableNodes::default(),
+            wall_clocks: WallClocks::default(),
+            traffic: LinkTraffic::default(),
+            overviews: Arc::clone(overviews),
+            observer: Box::new(observer),
+        }
+    }
+
+    /// A list of the peers that keeps itself up to date, for one thread.
+    pub(crate) fn subscribe(&self) -> Subscriber<PeerMap> {
+        self.by_id.reader()
+    }
+
+    /// All peers, in the order of their IDs.
+    pub fn all(&self) -> Vec<Arc<Peer>> {
+        self.by_id.load().values().cloned().collect()
+    }
+
+    /// None for a node that has never been linked, or has been forgotten.
+    pub fn get(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.by_id.load().get(&node).cloned()
+    }
+
+    fn get_or_add(&self, node: NodeId) -> Arc<Peer> {
+        let new = || Arc::new(Peer::new(node, self.lanes));
+        let add = |peers: &mut PeerMap| Arc::clone(peers.entry(node).or_insert_with(new));
+        self.get(node).unwrap_or_else(|| self.by_id.update(add))
+    }
+
+    /// Whether the link for cluster messages to a node is open.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|peer| peer.is_linked())
+    }
+
+    /// How long a read waits for a node before it asks another owner.
+    pub fn hedge_after_ms(&self, node: NodeId) -> u64 {
+        self.get(node).map_or(0, |peer| peer.hedge_after_ms())
+    }
+
+    /// The address for slot transfers to a node, and the node's generation.
+    pub fn bulk_address(&self, node: NodeId) -> Option<(SocketAddr, u64)> {
+        self.get(node)?.bulk_address()
+    }
+
+    /// Whether there is a link for slot transfers to a node.
+    pub fn has_bulk_link(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|peer| peer.has_bulk_link())
+    }
+
+    /// Whether a node has lacked a link for so long that requests should not wait for one.
+    #[inline]
+    pub fn is_unreachable(&self, node: NodeId) -> bool {
+        self.unreachable.has(node)
+    }
+
+    /// Replaces the nodes that are [unreachable](Self::is_unreachable).
+    pub fn set_unreachable(&self, nodes: BTreeSet<NodeId>) {
+        self.unreachable.set(nodes);
+    }
+
+    /// The circuit breakers, which timeouts open and replies close.
+    #[inline]
+    pub fn breakers(&self) -> &Breakers {
+        &self.breakers
+    }
+
+    /// What the peers have said of their wall clocks.
+    pub fn wall_clocks(&self) -> &WallClocks {
+        &self.wall_clocks
+    }
+
+    pub fn linked(&self, link: &Arc<Link>) {
+        let node = link.node();
+        let peer = self.get_or_add(node);
+        self.traffic.add(link);
+        self.close_breaker(node);
+        self.settle_all(node, peer.linked(link));
+        if link.lane() == BULK_LANE {
+            self.observer.bulk_link_opened();
+        }
+    }
+
+    /// What this node has sent on its links since it started.
+    pub fn sent_bytes(&self) -> SentBytes {
+        let overview = self.overviews.last();
+        self.traffic.sums(|node| overview.is_in_other_zone(node))
+    }
+
+    pub fn unlinked(&self, link: &Arc<Link>) {
+        self.traffic.remove(link, self.overviews.last().is_in_other_zone(link.node()));
+        if let Some(peer) = self.get(link.node()) {
+            self.settle_all(peer.node, peer.unlinked(link));
+        }
+    }
+
+    /// Handles the news that a node is down: its links end, and all calls to it.
+    pub fn declared_down(&self, node: NodeId) {
+        self.down(node);
+
+        if let Some(peer) = self.get(node) {
+            peer.end_links();
+        }
+    }
+
+    /// Ends the calls to a node, and fails the writes that wait for it instead of journaling them.
+    pub fn fail_waiting_writes(&self, node: NodeId) {
+        for mut failed in self.get(node).map(|peer| peer.give_up()).unwrap_or_default() {
+            if let Some(call) = failed.held.take_if(|_| failed.is_awaited) {
+                call.fail();
+                failed.is_missed = false;
+            }
+            self.settle(node, failed);
+        }
+    }
+
+    /// Handles a node that is down: all calls to it end.
+    pub fn down(&self, node: NodeId) {
+        self.breakers.clear(node);
+        self.wall_clocks.forget(node);
+        if let Some(peer) = self.get(node) {
+            self.settle_all(node, peer.give_up());
+        }
+    }
+
+    /// Counts a call that was not answered in time. After a few of them in a row the breaker opens,
+    /// and reads go to other owners.
+    pub fn count_timeout(&self, node: NodeId, now: Timestamp) {
+        if self.breakers.failed(node, now) {
+            let name = self.overviews.last().members.name(node);
+            warn!(
+                node = name,
+                "node {name} did not answer {BREAKER_FAILURES} requests in a row: sending its \
+                 reads to other replicas"
+            );
+        }
+    }
+
+    #[inline]
+    pub(crate) fn close_breaker(&self, node: NodeId) {
+        if self.breakers.clear(node) {
+            let name = self.overviews.last().members.name(node);
+            info!(node = name, "node {name} is answering reads again");
+        }
+    }
+
+    /// Removes a node that is no longer a member.
+    pub fn forget(&self, node: NodeId) {
+        self.down(node);
+        self.by_id.update(|peers| peers.remove(&node));
+    }
+
+    /// Sends a node a message without a reply. It is lost if there is no link, or no room on it.
+    pub fn tell(&self, node: NodeId, message: &Message<'_>) {
+        if let Some(peer) = self.get(node) {
+            peer.send(|frame| message.encode(frame));
+        }
+    }
+
+    /// Sends a call to each of these nodes on the first lane. `message` makes the message for a call
+    /// number. The completion ends when all calls have ended.
+    pub fn call_all<'m>(
+        &self,
+        to: &[NodeId],
+        now: Timestamp,
+        message: impl Fn(u32) -> Message<'m>,
+    ) -> Arc<Completion> {
+        let completion = Arc::new(Completion::for_all(to.len()));
+        self.send_calls(&completion, to, now, message);
+        completion
+    }
+
+    /// Does what [`Self::call_all`] does, for a completion that exists already.
+    pub fn send_calls<'m>(
+        &self,
+        completion: &Arc<Completion>,
+        to: &[NodeId],
+        now: Timestamp,
+        message: impl Fn(u32) -> Message<'m>,
+    ) {
+        for (number, &node) in to.iter().enumerate() {
+            let call = Call::awaited_by(completion, number as u16, now);
+            let send = |call, link: &Link| link.send(|frame| message(call).encode(frame));
+            match self.get(node) {
+                // A failed call is reported through `completion`.
+                Some(peer) => drop(peer.call(0, call, send)),
+                None => call.end(CallOutcome::Unsent),
+            }
+        }
+    }
+
+    /// Ends all calls past their deadline.
+    pub fn tick(&self, now: Timestamp) {
+        for peer in self.all() {
+            let overdue = peer.tick(now);
+            if !overdue.is_empty() {
+                self.count_timeout(peer.node, now);
+            }
+            self.settle_all(peer.node, overdue);
+        }
+    }
+
+    pub fn settle(&self, node: NodeId, failed: FailedCall) {
+        self.observer.failed(node, failed);
+    }
+
+    pub(crate) fn report_invalidated(&self, holdings: &[Holding]) {
+        self.observer.invalidated(holdings);
+    }
+
+    fn settle_all(&self, node: NodeId, failed: Vec<FailedCall>) {
+        for failed in failed {
+            self.settle(node, failed);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The replies to one call, with their values.
+
+use bytes::Bytes;
+use ringcached_ring::NodeId;
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
+use ringcached_wire::{Executed, Reply};
+use smallvec::SmallVec;
+use std::ops::Range;
+
+/// The replies to the requests of one call, in order. Small values are copied into one buffer, and
+/// large ones are shared with the store or with the frame that they arrived in.
+#[derive(Clone, Debug, Default)]
+pub struct Replies {
+    list: SmallVec<[Reply<KeptValue>; 1]>,
+    small_values: Vec<u8>,
+    value_bytes: usize,
+    /// The owners that lack the writes, because the node that executed them considers them down.
+    left_out: Vec<NodeId>,
+}
+
+#[derive(Clone, Debug)]
+enum KeptValue {
+    Small(Range<usize>),
+    Large(Bytes),
+}
+
+/// The value in a reply.
+#[derive(Clone, Copy, Debug)]
+pub enum Value<'a> {
+    Small(&'a [u8]),
+    Large(&'a Bytes),
+}
+
+impl Value<'_> {
+    pub fn len(self) -> usize {
+        match self {
+            Self::Small(bytes) => bytes.len(),
+            Self::Large(bytes) => bytes.len(),
+        }
+    }
+}
+
+impl Replies {
+    /// Takes the replies out of a message. If its `frame` can be shared, large values stay there.
+    pub(crate) fn received(executed: &Executed<'_>, frame: Option<&Bytes>) -> Self {
+        let lengths = executed.replies.iter().map(|reply| match reply {
+            Reply::Done(_, Some(value)) | Reply::ForMirror(_, Some(value), _) => value.len(),
+            _ => 0,
+        });
+        let value_bytes = lengths.sum();
+        let mut small_values = Vec::with_capacity(if frame.is_some() { 0 } else { value_bytes });
+        let mut keep = |value: &&[u8]| {
+            if let Some(frame) = frame.filter(|_| value.len() > INLINE_VALUE_BYTES_MAX) {
+                return KeptValue::Large(frame.slice_ref(value));
+            }
+            small_values.extend_from_slice(value);
+            KeptValue::Small(small_values.len() - value.len()..small_values.len())
+        };
+        let list = executed.replies.iter().map(|reply| reply.map_value(&mut keep)).collect();
+        let left_out = executed.left_out.iter().copied().map(NodeId).collect();
+        Self { list, small_values, value_bytes, left_out }
+    }
+
+    /// Makes room for this many more replies, with values as long as those so far. The guess stays
+    /// below the size from which the allocator maps new memory.
+    pub fn reserve(&mut self, replies: usize) {
+        let guess = self.small_values.len().saturating_mul(replies) / self.len().max(1);
+        let room = INLINE_VALUE_BYTES_MAX.saturating_sub(self.small_values.len() + 1024);
+        self.small_values.reserve_exact((guess + 4 * replies).min(room));
+        self.list.reserve(replies);
+    }
+
+    /// Adds a reply without a value.
+    pub fn push(&mut self, reply: Reply<()>) {
+        self.list.push(reply.map_value(|()| KeptValue::Small(0..0)));
+    }
+
+    /// Adds a reply with the value of this item.
+    pub fn push_with_value(&mut self, reply: Reply<()>, item: &StoredItem<'_>) {
+        let from = self.small_values.len();
+        let value = if let Some(large) = item.large_value() {
+            KeptValue::Large(Bytes::from_owner(large))
+        } else {
+            item.append_value(&mut self.small_values);
+            KeptValue::Small(from..self.small_values.len())
+        };
+        self.value_bytes += item.value_len();
+        self.list.push(reply.map_value(|()| value));
+    }
+
+    /// Replaces a reply by one without a value.
+    pub fn replace(&mut self, position: usize, reply: Reply<()>) {
+        self.list[position] = reply.map_value(|()| KeptValue::Small(0..0));
+    }
+
+    pub fn set_left_out(&mut self, owners: Vec<NodeId>) {
+        self.left_out = owners;
+    }
+
+    pub fn left_out(&self) -> &[NodeId] {
+        &self.left_out
+    }
+
+    pub fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    /// The bytes of all values together.
+    pub fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
+    /// The reply to the request at this position of the call. A faulty node may have sent too few.
+    pub fn get(&self, position: usize) -> Option<Reply<Value<'_>>> {
+        Some(self.list.get(position)?.map_value(|value| match value {
+            KeptValue::Small(range) => Value::Small(&self.small_values[range.clone()]),
+            KeptValue::Large(bytes) => Value::Large(bytes),
+        }))
+    }
+
+    /// The message that answers a call, and the large values in it.
+    pub fn to_message(&self, call: u32) -> (Executed<'_>, Vec<Bytes>) {
+        let mut large_values = Vec::new();
+        let replies = self.list.iter().map(|reply| {
+            reply.map_value(|value| match value {
+                KeptValue::Small(range) => &self.small_values[range.clone()],
+                KeptValue::Large(bytes) => {
+                    large_values.push(bytes.clone());
+                    &bytes[..]
+                }
+            })
+        });
+        let left_out = self.left_out.iter().map(|node| node.0).collect();
+        (Executed { call, replies: replies.collect(), left_out }, large_values)
+    }
+}

@@ -1,0 +1,138 @@
+//! Memory for the values that other nodes send back. A caller reserves it before it asks, and tells
+//! the other node how much it has. That node postpones whatever does not fit, so no reply is ever
+//! dropped after its request was executed.
+//!
+//! The size of a value is unknown at first, so a call gets a share of whatever is spare. A
+//! postponed reply says how much it needs, and the caller queues for exactly that.
+
+use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Reserved};
+use ringcached_links::Link;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// Bytes of values that a batch fetches at a time, unless a single value is larger. They are held
+/// until the client has read them.
+pub const REPLY_BYTES_HIGH: usize = 1 << 20;
+
+/// Bytes of values that a call may bring without a reservation. The connection limit bounds them.
+const FREE_ROOM_BYTES: usize = BUDGET_STEP_BYTES;
+
+/// A call gets one part in this many of the spare memory. With `n` calls in flight, that settles at
+/// one part in `n` plus this many, so calls share the memory evenly without knowing of each other.
+const SPARE_PARTS: usize = 32;
+
+/// A link is congested once this part of what it can hold waits to be sent. Only small values are
+/// added then, so that there is always room for replies to writes.
+const CONGESTED_PART: usize = 4;
+
+/// The most bytes of values that this node puts into one reply on a link, whatever room the caller
+/// has. `held_bytes` are those of the replies that wait for replicas.
+pub fn room_on_link(link: &Link, held_bytes: usize, item_bytes_max: usize) -> usize {
+    let is_congested =
+        link.bytes_waiting() + held_bytes >= link.bytes_waiting_max() / CONGESTED_PART;
+    FREE_ROOM_BYTES + if is_congested { 0 } else { 2 * REPLY_BYTES_HIGH + item_bytes_max }
+}
+
+/// One worker's access to the memory budget of all connections.
+#[derive(Debug)]
+pub struct ReplyMemory {
+    budget: Arc<Budget>,
+    /// Held by the batch that is next to get memory. Without it, a batch that has just released
+    /// memory would take it again before those that wait.
+    queue: Mutex<()>,
+}
+
+impl ReplyMemory {
+    pub(crate) fn new(budget: &Arc<Budget>) -> Self {
+        Self { budget: Arc::clone(budget), queue: Mutex::default() }
+    }
+
+    /// The bytes of values that a call may bring back, and any memory that was reserved for them just
+    /// now. `values` has the room that each wanted value has already, or zero if its size is unknown.
+    pub fn room_for_call(&self, values: impl Iterator<Item = usize>) -> (usize, Option<Reserved>) {
+        let mut known_bytes = FREE_ROOM_BYTES;
+        let mut is_any_unknown = false;
+        for bytes in values {
+            known_bytes += bytes;
+            is_any_unknown |= bytes == 0;
+        }
+        let share = is_any_unknown.then(|| self.reserve_share(REPLY_BYTES_HIGH));
+        (known_bytes + share.as_ref().map_or(0, Reserved::bytes), share)
+    }
+
+    /// Reserves a share of the spare memory for values of unknown size. That is at most
+    /// `bytes_max`, and may be nothing. Half of the budget is never spare.
+    fn reserve_share(&self, bytes_max: usize) -> Reserved {
+        let spare = self.budget.free().saturating_sub(self.budget.bytes() / 2);
+        self.budget.reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
+    }
+
+    /// Whether a value of this length would fit, if nothing else took memory.
+    pub fn could_hold(&self, bytes: usize) -> bool {
+        bytes <= self.budget.bytes() - self.bytes_for_requests()
+    }
+
+    /// The part of the budget that replies leave to the requests of clients.
+    fn bytes_for_requests(&self) -> usize {
+        self.budget.bytes() / 8
+    }
+
+    /// Waits for this many bytes, in turn with the worker's other batches. `pause` gives other
+    /// workers time to release memory.
+    pub async fn reserve(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
+        if bytes < FREE_ROOM_BYTES {
+            return self.budget.reserve_unchecked(0);
+        }
+        let _turn = self.queue.lock().await;
+        loop {
+            if let Some(reserved) = self.budget.reserve(bytes, self.bytes_for_requests()) {
+                return reserved;
+            }
+            pause().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::task::Poll;
+
+    const BUDGET_BYTES: usize = 64 << 20;
+
+    async fn yield_once() {
+        let mut has_yielded = false;
+        poll_fn(|_| {
+            if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    #[test]
+    fn shares_shrink_and_leave_half_of_the_budget() {
+        let budget = Budget::new(BUDGET_BYTES);
+        let memory = ReplyMemory::new(&budget);
+        let shares: Vec<_> = (0..1000).map(|_| memory.reserve_share(usize::MAX)).collect();
+        assert_eq!((shares[0].bytes(), shares[999].bytes()), (1 << 20, 0));
+        assert!(budget.used() <= BUDGET_BYTES / 2);
+        drop(shares);
+        assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn batches_get_memory_in_the_order_they_asked() {
+        let budget = Budget::new(BUDGET_BYTES);
+        let memory = ReplyMemory::new(&budget);
+        let held = memory.reserve(50 << 20, yield_once).now_or_never().unwrap();
+        let mut large = pin!(memory.reserve(20 << 20, yield_once));
+        let mut small = pin!(memory.reserve(1 << 20, yield_once));
+        assert!(large.as_mut().now_or_never().is_none());
+        assert!(small.as_mut().now_or_never().is_none(), "it would fit, but is not next");
+        assert!(memory.reserve(100, yield_once).now_or_never().is_some(), "it costs nothing");
+        drop(held);
+        assert!(large.now_or_never().is_some() && small.now_or_never().is_some());
+    }
+}

@@ -1,0 +1,229 @@
+//! The calls that one thread makes to other nodes, with their timers and the memory for their
+//! replies.
+//!
+//! Nothing here takes a lock that another worker takes. Each thread has its own copy of the list of
+//! peers, and its own link to each of them. The calls on a link are behind a lock only because the
+//! control thread has to end them when their node dies.
+
+use crate::completion::{CallOutcome, Completion};
+use crate::latency::HEDGE_MS;
+use crate::peer::{Peer, failed};
+use crate::peers::{PeerMap, Peers};
+use crate::replies::Replies;
+use crate::reply_memory::ReplyMemory;
+use crate::table::Call;
+use crate::timers::WorkerTimers;
+use bytes::Bytes;
+use ringcached_connections::Budget;
+use ringcached_links::{CALL_MS, Link, SendRefused};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_store::IN_FLIGHT_MS;
+use ringcached_sync::Subscriber;
+use ringcached_wire::{Ack, Execute, Inspected, Message, ReadLease, SyncAnswer};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+// An acknowledged write has reached all owners within the time of one call.
+const _: () = assert!(CALL_MS <= IN_FLIGHT_MS);
+
+/// One thread's calls to other nodes.
+pub struct Rpc {
+    peers: Arc<Peers>,
+    lane: usize,
+    deadline_ms: u64,
+    by_id: RefCell<Subscriber<PeerMap>>,
+    timers: Rc<WorkerTimers>,
+    reply_memory: ReplyMemory,
+    /// Nodes that have let a deadline pass, each with a time since which it has been silent.
+    timed_out: RefCell<BTreeMap<NodeId, Timestamp>>,
+}
+
+impl Rpc {
+    /// The calls on one `lane`. Replies take their memory from `buffers`.
+    pub fn new(peers: &Arc<Peers>, lane: usize, buffers: &Arc<Budget>, deadline_ms: u64) -> Self {
+        Self {
+            peers: Arc::clone(peers),
+            lane,
+            deadline_ms,
+            by_id: RefCell::new(peers.subscribe()),
+            timers: Rc::default(),
+            reply_memory: ReplyMemory::new(buffers),
+            timed_out: RefCell::default(),
+        }
+    }
+
+    /// Milliseconds for which a client's request may wait for other nodes.
+    #[inline]
+    pub fn deadline_ms(&self) -> u64 {
+        self.deadline_ms
+    }
+
+    /// The nodes that this thread calls.
+    #[inline]
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub fn timers(&self) -> &Rc<WorkerTimers> {
+        &self.timers
+    }
+
+    pub fn reply_memory(&self) -> &ReplyMemory {
+        &self.reply_memory
+    }
+
+    /// Calls a node. `message` makes the message for a call number.
+    pub fn call<'m>(
+        &self,
+        to: NodeId,
+        now: Timestamp,
+        message: impl FnOnce(u32) -> Message<'m>,
+    ) -> Arc<Completion> {
+        let completion = Arc::new(Completion::for_all(1));
+        let call = Call::awaited_by(&completion, 0, now);
+        self.begin(to, call, |number, link| send(link, &message(number), &[]));
+        completion
+    }
+
+    /// Asks a node to execute requests. `large_values` are those in the requests that need not be
+    /// copied.
+    pub fn execute(
+        &self,
+        to: NodeId,
+        now: Timestamp,
+        requests: Execute<'_>,
+        large_values: &[Bytes],
+    ) -> Arc<Completion> {
+        let completion = Arc::new(Completion::for_all(1));
+        let call = Call { has_requests: true, ..Call::awaited_by(&completion, 0, now) };
+        self.begin(to, call, |call, link| {
+            send(link, &Message::Execute(Execute { call, ..requests }), large_values)
+        });
+        completion
+    }
+
+    /// Ends the call that a message answers, which wakes whoever waits for it. Returns false if the
+    /// message is no reply. If its `frame` can be shared, large values stay there.
+    #[inline]
+    pub fn take_reply(
+        &self,
+        link: &Link,
+        message: &Message<'_>,
+        frame: Option<&Bytes>,
+        now: impl FnOnce() -> Timestamp,
+    ) -> bool {
+        let (call, outcome) = match *message {
+            Message::Executed(ref executed) => {
+                (executed.call, CallOutcome::Replied(Box::new(Replies::received(executed, frame))))
+            }
+            Message::Ack(Ack { call, accepted: true }) => (call, CallOutcome::Accepted),
+            Message::Ack(Ack { call, accepted: false }) => (call, CallOutcome::Refused),
+            Message::NoRoom(call) => (call, CallOutcome::NoRoom),
+            Message::SyncAnswer(SyncAnswer { call, bytes }) => {
+                (call, CallOutcome::Answered(bytes.into()))
+            }
+            Message::ReadLease(ReadLease { call }) => (call, CallOutcome::ReadLeaseGranted),
+            Message::Inspected(Inspected { call, report }) => {
+                (call, CallOutcome::Inspected(report.into()))
+            }
+            _ => return false,
+        };
+        self.answered(link, call, outcome, now());
+        true
+    }
+
+    /// Ends a call with the outcome that its reply gives.
+    pub fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
+        let answered = self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
+        self.peers.close_breaker(link.node());
+        match answered.unwrap_or(Ok(Vec::new())) {
+            Ok(invalidated) if invalidated.is_empty() => {}
+            Ok(invalidated) => self.peers.report_invalidated(&invalidated),
+            Err(failed) => self.peers.settle(link.node(), failed),
+        }
+    }
+
+    /// Notes that a part of a reply has arrived, so the peer is neither slow nor silent.
+    pub fn note_progress(&self, link: &Link, now: Timestamp) {
+        self.with_peer(link.node(), |peer| peer.note_progress(link, now));
+    }
+
+    /// How long a read waits for a node before it asks another owner.
+    pub fn hedge_after_ms(&self, node: NodeId) -> u64 {
+        self.with_peer(node, Peer::hedge_after_ms).unwrap_or(*HEDGE_MS.start())
+    }
+
+    /// Whether a node has sent this thread nothing for this long.
+    pub fn is_silent_for(&self, node: NodeId, ms: u64, now: Timestamp) -> bool {
+        self.with_peer(node, |peer| peer.is_slow(self.lane, now, ms)).unwrap_or(true)
+    }
+
+    /// Notes that a wait for a node has ended at its deadline. That counts as long as the node has
+    /// sent nothing since this time.
+    pub fn note_timeout(&self, node: NodeId, since: Timestamp) {
+        let mut timed_out = self.timed_out.borrow_mut();
+        timed_out.retain(|&node, &mut since| self.has_waited_since(node, since));
+        timed_out.entry(node).or_insert(since);
+    }
+
+    /// Whether a node has let a deadline pass, and has still not answered anything. The calls in
+    /// flight show when it does.
+    pub fn is_timing_out(&self, node: NodeId) -> bool {
+        let since = self.timed_out.borrow().get(&node).copied();
+        since.is_some_and(|since| self.has_waited_since(node, since))
+    }
+
+    fn has_waited_since(&self, node: NodeId, since: Timestamp) -> bool {
+        self.with_peer(node, |peer| peer.has_waited_since(self.lane, since)).unwrap_or(false)
+    }
+
+    /// Looks at a peer, if this thread has a link to it.
+    pub fn with_linked_peer<R>(&self, node: NodeId, visit: impl FnOnce(&Peer) -> R) -> Option<R> {
+        self.with_peer(node, |peer| peer.is_linked_on(self.lane).then(|| visit(peer)))?
+    }
+
+    fn with_peer<R>(&self, node: NodeId, visit: impl FnOnce(&Peer) -> R) -> Option<R> {
+        self.by_id.borrow_mut().view().get(&node).map(|peer| visit(peer))
+    }
+
+    /// Begins a call. `send` puts the message with its number on the link.
+    #[inline]
+    pub fn begin(
+        &self,
+        to: NodeId,
+        call: Call,
+        send: impl FnOnce(u32, &Link) -> Result<(), SendRefused>,
+    ) {
+        let result = match self.by_id.borrow_mut().view().get(&to) {
+            Some(peer) => peer.call(self.lane, call, send),
+            None => Err(failed(call, CallOutcome::Unsent)),
+        };
+        if let Err(failed) = result {
+            self.peers.settle(to, failed);
+        }
+    }
+}
+
+/// Sends a message at once. One with `large_values` shares their memory, and later messages may
+/// overtake it.
+pub fn send(link: &Link, message: &Message<'_>, large_values: &[Bytes]) -> Result<(), SendRefused> {
+    if large_values.is_empty() {
+        link.send(|frame| message.encode(frame))
+    } else {
+        link.send_large(message.encode_sharing(large_values))
+    }
+}
+
+/// Sends an answer. If there is no room for it, the deadline of the call ends it, and the other node
+/// asks again.
+pub fn respond(link: &Link, answer: &Message<'_>) {
+    let _ = link.send(|frame| answer.encode(frame));
+}
+
+/// Accepts or refuses a call.
+pub fn acknowledge(link: &Link, call: u32, accepted: bool) {
+    respond(link, &Message::Ack(Ack { call, accepted }));
+}

@@ -1,0 +1,137 @@
+//! The timers of one worker. They follow the node's clock, so that the simulation needs no runtime.
+//!
+//! Nearly every batch that waits for another node sets a timer, and nearly all are dropped long
+//! before they are due. So setting and dropping one only touches its own entry, and the entries are
+//! searched when the earliest time that was ever asked for has come.
+
+use ringcached_protocol::item::Timestamp;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::task::Waker;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// All timers of a worker.
+#[derive(Debug, Default)]
+pub struct WorkerTimers {
+    entries: RefCell<Vec<Option<(Timestamp, Waker)>>>,
+    free: RefCell<Vec<usize>>,
+    /// No timer is due before this time.
+    next: Cell<Option<Timestamp>>,
+    next_changed: Notify,
+}
+
+impl WorkerTimers {
+    /// Fires the timers for as long as the worker runs.
+    pub async fn run(&self, now: impl Fn() -> Timestamp) {
+        loop {
+            let now = now();
+            self.fire_due(now);
+            let pause = self.next.get().map(|next| next.since(now));
+            tokio::select! {
+                () = self.next_changed.notified() => {}
+                () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
+            }
+        }
+    }
+
+    /// Wakes the tasks whose time has come.
+    pub fn fire_due(&self, now: Timestamp) {
+        if self.next.get().is_none_or(|next| now < next) {
+            return;
+        }
+        let mut entries = self.entries.borrow_mut();
+        let due = entries.iter_mut().filter_map(|entry| entry.take_if(|(at, _)| *at <= now));
+        let due: Vec<_> = due.collect();
+        self.next.set(entries.iter().flatten().map(|&(at, _)| at).min());
+        drop(entries);
+        for (_, waker) in due {
+            waker.wake();
+        }
+    }
+}
+
+/// A timer that can be set again and again. Dropping it cancels it.
+#[derive(Debug)]
+pub struct Timer {
+    timers: Rc<WorkerTimers>,
+    entry: usize,
+}
+
+impl Timer {
+    pub fn new(timers: &Rc<WorkerTimers>) -> Self {
+        let entry = timers.free.borrow_mut().pop().unwrap_or_else(|| {
+            let mut entries = timers.entries.borrow_mut();
+            entries.push(None);
+            entries.len() - 1
+        });
+        Self { timers: Rc::clone(timers), entry }
+    }
+
+    /// Wakes a task at this time, instead of whatever the timer was set to before.
+    pub fn set(&self, at: Timestamp, waker: &Waker) {
+        let timers = &self.timers;
+        timers.entries.borrow_mut()[self.entry] = Some((at, waker.clone()));
+        if timers.next.get().is_none_or(|next| at < next) {
+            timers.next.set(Some(at));
+            timers.next_changed.notify_one();
+        }
+    }
+}
+
+impl Drop for Timer {
+    fn drop(&mut self) {
+        self.timers.entries.borrow_mut()[self.entry] = None;
+        self.timers.free.borrow_mut().push(self.entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::Wake;
+
+    #[derive(Default)]
+    struct Task(AtomicUsize);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
+    #[test]
+    fn a_timer_fires_once_at_the_time_it_was_last_set_to() {
+        let timers = Rc::default();
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        let timer = Timer::new(&timers);
+        timer.set(at(10), &waker);
+        timer.set(at(20), &waker);
+        Timer::new(&timers).set(at(15), &waker);
+        let wakes_by = |ms| {
+            timers.fire_due(at(ms));
+            task.0.load(Ordering::Relaxed)
+        };
+        assert_eq!([10, 19, 20, 30].map(wakes_by), [0, 0, 1, 1]);
+        assert_eq!(timers.next.get(), None, "an idle worker is not woken");
+    }
+
+    #[test]
+    fn only_an_earlier_timer_disturbs_the_task_that_fires_them() {
+        let timers = Rc::default();
+        let is_disturbed_by = |ms| {
+            Timer::new(&timers).set(at(ms), Waker::noop());
+            timers.next_changed.notified().now_or_never().is_some()
+        };
+        assert_eq!([20, 30, 10].map(is_disturbed_by), [true, false, true]);
+        assert_eq!(timers.entries.borrow().len(), 1, "entries are reused");
+    }
+}

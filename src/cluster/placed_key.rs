@@ -1,0 +1,51 @@
+//! Lets a request look its key up in the ring once, however much it asks about the owners.
+
+use ringcached_ring::{KeyHash, Owners, Table};
+
+/// A key with its owners. Use it only with the view that has [placed](crate::ClusterView::place) it.
+#[derive(Clone, Copy, Debug)]
+pub struct PlacedKey {
+    hash: KeyHash,
+    owners: Owners,
+}
+
+impl PlacedKey {
+    #[inline]
+    pub(crate) fn new(hash: KeyHash, table: &Table) -> Self {
+        Self { hash, owners: table.owners(hash) }
+    }
+}
+
+/// A key that a view is asked about: a bare hash, or a [`PlacedKey`].
+pub trait OnRing: Copy {
+    /// The hash of the key.
+    fn hash(self) -> KeyHash;
+
+    /// Its owners in the view's table for reads.
+    fn owners_in(self, table: &Table) -> Owners;
+}
+
+impl OnRing for KeyHash {
+    #[inline]
+    fn hash(self) -> KeyHash {
+        self
+    }
+
+    #[inline]
+    fn owners_in(self, table: &Table) -> Owners {
+        table.owners(self)
+    }
+}
+
+impl OnRing for &PlacedKey {
+    #[inline]
+    fn hash(self) -> KeyHash {
+        self.hash
+    }
+
+    #[inline]
+    fn owners_in(self, table: &Table) -> Owners {
+        debug_assert_eq!(self.owners, table.owners(self.hash), "another view has placed the key");
+        self.owners
+    }
+}

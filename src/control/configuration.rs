@@ -1,0 +1,82 @@
+//! What this node's configuration asks of the cluster, and what the cluster has agreed on.
+
+use crate::cluster_options::ClusterOptions;
+use ringcached_calls::OverviewCell;
+use ringcached_cluster::ClusterSettings;
+use ringcached_replication::Namespaces;
+use ringcached_store::Store;
+use ringcached_sync::Locked;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// The cluster-wide options of this node, as configured and as in force.
+#[derive(Debug)]
+pub struct NodeConfiguration {
+    /// As of the last reload.
+    configured: Mutex<ClusterSettings>,
+    members_seen: AtomicUsize,
+    store: Arc<Store>,
+    namespaces: Arc<Namespaces>,
+    overviews: Arc<OverviewCell>,
+}
+
+impl NodeConfiguration {
+    pub(crate) fn new(
+        configured: ClusterSettings,
+        store: &Arc<Store>,
+        namespaces: &Arc<Namespaces>,
+        overviews: &Arc<OverviewCell>,
+    ) -> Self {
+        Self {
+            configured: Mutex::new(configured),
+            members_seen: AtomicUsize::new(0),
+            store: Arc::clone(store),
+            namespaces: Arc::clone(namespaces),
+            overviews: Arc::clone(overviews),
+        }
+    }
+
+    /// Takes a new configuration, which the cluster adopts once all members have it.
+    pub fn configure(&self, options: ClusterOptions) {
+        let settings = options.settings();
+        self.namespaces.configure(options.namespaces);
+        *self.configured.locked() = settings;
+        self.members_seen.store(0, Ordering::Relaxed);
+        // Without a ring, there is nobody to agree with.
+        if self.overviews.last().settings.is_none() {
+            self.namespaces.follow(&self.store, settings.namespaces);
+        }
+    }
+
+    pub fn configured_settings(&self) -> ClusterSettings {
+        *self.configured.locked()
+    }
+
+    pub fn settings_in_force(&self) -> ClusterSettings {
+        self.overviews.last().settings.unwrap_or_else(|| self.configured_settings())
+    }
+
+    /// The options that this node follows, whatever its own configuration says.
+    #[must_use]
+    pub fn options_in_force(&self) -> ClusterOptions {
+        let ClusterSettings { copies, strict_quorum, .. } = self.settings_in_force();
+        ClusterOptions { copies, strict_quorum, namespaces: self.namespaces.table().list().clone() }
+    }
+
+    /// What this node's configuration would change in the cluster.
+    pub fn pending_changes(&self) -> Vec<String> {
+        let ClusterSettings { copies, strict_quorum, .. } = self.configured_settings();
+        let configured =
+            ClusterOptions { copies, strict_quorum, namespaces: self.namespaces.configured() };
+        configured.changes_since(&self.options_in_force())
+    }
+
+    /// The most live members that this node has seen at once since the last reload.
+    pub fn members_seen(&self) -> usize {
+        self.members_seen.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn raise_members_seen(&self, members: usize) {
+        self.members_seen.fetch_max(members, Ordering::Relaxed);
+    }
+}

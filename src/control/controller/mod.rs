@@ -1,0 +1,735 @@
+//! The state machine of a clustered node: gossip, links, frames and ticks go in, and effects come
+//! out.
+//!
+//! The [`Controller`] passes each input to the part that it concerns, and fixes the order in which
+//! the parts act in a tick. They form three layers, and none uses a layer above its own:
+//!
+//! 1. The parts that decide when something changes, such as the [`Joiner`], the [`RingFollower`] and
+//!    the [`Coordinator`].
+//! 2. The [`Reconciler`], which makes each change, and brings the view, the syncs and the store in
+//!    line with it.
+//! 3. The [`Knowledge`](crate::knowledge::Knowledge) of this node, the members and the ring, which all
+//!    others only read.
+//!
+//! The parts put what they want done into an [`EffectQueue`]. After each input, the caller takes the
+//! messages for other nodes with [`Controller::poll_transmit`] and sends them. It takes everything
+//! else with [`Controller::poll_effect`].
+
+#[cfg(test)]
+mod tests;
+
+use crate::configuration::NodeConfiguration;
+use crate::decisions::announces::PendingAnnounces;
+use crate::decisions::coordinator::Coordinator;
+use crate::decisions::joining::Joiner;
+use crate::decisions::leaving::Leaver;
+use crate::decisions::possible_exit::ExitProbes;
+use crate::decisions::reachability::UnlinkedPeers;
+use crate::decisions::ring_follower::RingFollower;
+use crate::decisions::symptoms::Symptoms;
+use crate::decisions::withdrawal::Withdrawal;
+use crate::discovery::DiscoveryScope;
+use crate::draining::DrainHandle;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
+use crate::messages::ControlMessage;
+use crate::reconciler::Reconciler;
+use crate::syncs::SyncInput;
+use crate::transmit::{ControlNotice, ControlReply, Transmit};
+use crate::upkeep::clocks::ClockWatch;
+use crate::upkeep::floor_spreader::FloorSpreader;
+use crate::upkeep::namespaces::NamespaceWatch;
+use crate::upkeep::outbox_closing::OutboxClosing;
+use crate::wiring::ControlParts;
+use ringcached_calls::Peers;
+use ringcached_cluster::epochs::EpochReport;
+use ringcached_cluster::{
+    BuiltRings, Cause, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind, MemberEvent,
+    Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
+};
+use ringcached_gossip::IdInUse;
+use ringcached_links::Link;
+use ringcached_protocol::item::Timestamp;
+use ringcached_remotes::Remotes;
+use ringcached_replication::{
+    Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
+    ReadSharing, Repairs, ReplicationParts, Served, WorkInFlight, Worker, WriteAck,
+};
+use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_telemetry::Clock;
+use ringcached_wire::{Message, NodeGeneration};
+use std::fmt;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How a [`Controller`] takes part in its cluster.
+#[derive(Clone, Debug)]
+pub struct ControllerConfig {
+    /// The cluster's layout, equal on all nodes.
+    pub layout: Layout,
+    /// How long a node may be down before its slots get new owners.
+    pub grace: Duration,
+    /// The nodes to join. This node bootstraps no cluster without them.
+    pub seeds: Seeds,
+    /// How long a node waits before it bootstraps a cluster, if it has met all its seeds and none
+    /// of them serves.
+    pub bootstrap_wait_all_met: Duration,
+    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
+    pub bootstrap_wait_most_met: Duration,
+    /// How often nodes that went down are contacted again.
+    pub rediscovery_period: Duration,
+    /// How long the failure detector usually takes to report a dead node as down.
+    pub detection_time: Duration,
+    /// Which nodes `config get cluster` lists.
+    pub discovery: DiscoveryScope,
+    /// The least number of serving nodes that this one must see to accept writes.
+    pub min_nodes_for_writes: usize,
+}
+
+/// The state machine of a clustered node. It belongs to one thread.
+pub struct Controller {
+    worker: Rc<Worker>,
+    server: PeerServer,
+    reads: ReadSharing,
+    reconciler: Reconciler,
+    joiner: Joiner,
+    follower: RingFollower,
+    coordinator: Coordinator,
+    leaver: Leaver,
+    withdrawal: Withdrawal,
+    unlinked: UnlinkedPeers,
+    exits: ExitProbes,
+    announces: PendingAnnounces,
+    clocks: ClockWatch,
+    namespaces: NamespaceWatch,
+    floors: FloorSpreader,
+    closing: Option<OutboxClosing>,
+    /// The secrets that this node has, and is going to announce.
+    secrets: HeldSecrets<SecretId>,
+    /// Whether the last tick reported so many reads to other owners that a long one would lose some.
+    has_many_reads: bool,
+    out: EffectQueue,
+
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+    authority: Arc<Authority>,
+    work: WorkInFlight,
+    peers: Arc<Peers>,
+    repairs: Arc<Repairs>,
+    flushes: Arc<Flushes>,
+    memory: Arc<MemoryLimit>,
+    remotes: Arc<Remotes>,
+    configuration: Arc<NodeConfiguration>,
+    drain: DrainHandle,
+    write_ack: WriteAck,
+}
+
+impl Controller {
+    /// Creates the controller of the node that `info` describes, on the thread of `worker`. The
+    /// `saved` epochs belong to the items of a warm file.
+    pub fn new(
+        config: ControllerConfig,
+        info: NodeInfo,
+        saved: Option<EpochReport>,
+        parts: &ReplicationParts,
+        control: &ControlParts,
+        worker: Rc<Worker>,
+        inspector: Arc<dyn Inspector>,
+    ) -> Self {
+        let started = parts.clock.now();
+        let mut follower = RingFollower::new(
+            &parts.authority,
+            &parts.work,
+            &parts.peers,
+            &parts.repairs,
+            &parts.clock,
+            config.layout,
+        );
+        if info.state == NodeState::Serving {
+            // A node that serves from the start forms a ring of its own.
+            follower.bootstrap(&info, vec![info.ring_node()], info.configured);
+        }
+        let symptoms =
+            Symptoms::new(&parts.telemetry.heartbeats, parts.threads, config.detection_time);
+        let mut controller = Self {
+            // No waker is needed: the controller polls on every tick and after every batch of frames.
+            server: PeerServer::new(parts, &worker, inspector, || {}),
+            reads: ReadSharing::new(parts.me, &parts.store, &parts.view, &parts.namespaces),
+            clocks: ClockWatch::new(info.node, &parts.cluster_clock, &parts.peers, started),
+            namespaces: NamespaceWatch::new(
+                parts.me,
+                &parts.store,
+                &parts.view,
+                &parts.namespaces,
+                started,
+            ),
+            floors: FloorSpreader::new(&parts.store, &parts.peers, &parts.clock),
+            closing: None,
+            secrets: info.secrets,
+            reconciler: Reconciler::new(
+                &config,
+                info,
+                saved,
+                parts,
+                control,
+                worker.router(),
+                started,
+            ),
+            follower,
+            coordinator: Coordinator::new(started + config.grace),
+            leaver: Leaver::new(
+                &control.drain,
+                &control.risks,
+                &parts.store,
+                &parts.view,
+                &parts.clock,
+            ),
+            withdrawal: Withdrawal::new(
+                &parts.view,
+                &control.drain,
+                &parts.peers,
+                config.min_nodes_for_writes,
+                symptoms,
+                config.detection_time,
+            ),
+            unlinked: UnlinkedPeers::new(config.detection_time),
+            joiner: Joiner::new(config, &parts.overviews, &parts.authority, started),
+            exits: ExitProbes::default(),
+            announces: PendingAnnounces::default(),
+            has_many_reads: false,
+            out: EffectQueue::default(),
+            worker,
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
+            authority: Arc::clone(&parts.authority),
+            work: parts.work.clone(),
+            peers: Arc::clone(&parts.peers),
+            repairs: Arc::clone(&parts.repairs),
+            flushes: Arc::clone(&parts.flushes),
+            memory: Arc::clone(&parts.memory),
+            remotes: Arc::clone(&parts.remotes),
+            configuration: Arc::clone(&control.configuration),
+            drain: control.drain.clone(),
+            write_ack: parts.config.write_ack,
+        };
+        // The ring of this node alone was built before, so this cannot fail.
+        let _ = controller.reconciler.publish(&mut controller.out);
+        let _ = controller.advance_ring_follower();
+        controller
+    }
+
+    /// This node's own info.
+    #[must_use]
+    pub fn info(&self) -> &NodeInfo {
+        self.reconciler.known().info()
+    }
+
+    /// The other nodes.
+    #[must_use]
+    pub fn members(&self) -> &Members {
+        self.reconciler.known().members()
+    }
+
+    /// Requests a hand-over before this node ends, and returns its outcome.
+    #[must_use]
+    pub fn draining(&self) -> &DrainHandle {
+        &self.drain
+    }
+
+    /// Whether this node has served since its process started.
+    #[must_use]
+    pub fn has_served(&self) -> bool {
+        self.reconciler.known().own().has_served()
+    }
+
+    /// Whether this process must end, because it cannot be in the cluster.
+    #[must_use]
+    pub fn must_end(&self) -> bool {
+        self.reconciler.must_end()
+    }
+
+    /// Whether this node serves and no ring change is under way.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        let known = self.reconciler.known();
+        *known.lifecycle() == Lifecycle::Serving
+            && self.follower.is_idle(known)
+            && self.reconciler.is_purged()
+            && self.coordinator.is_idle()
+    }
+
+    /// Whether no work is pending that the next ticks would advance.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.is_settled()
+            && self.announces.is_idle()
+            && self.exits.is_idle()
+            && !self.has_many_reads
+            && self.reconciler.is_idle()
+            && !self.has_calls_to_tick()
+    }
+
+    /// Calls for clients need no tick, because their workers take the answers. Only copies that no
+    /// client waits for are sent by one.
+    fn has_calls_to_tick(&self) -> bool {
+        self.peers.all().iter().any(|peer| match self.write_ack {
+            WriteAck::One => peer.calls() > 0,
+            WriteAck::All => peer.calls_of_no_worker() > 0,
+        })
+    }
+
+    /// Whether requests wait for the next ticks, as they do in a hand-over and after a kill.
+    #[must_use]
+    pub fn is_urgent(&self) -> bool {
+        self.follower.is_handing_over(self.reconciler.known())
+            || self.exits.is_urgent(self.clock.now())
+    }
+
+    /// Whether this node knows of no cluster and may not bootstrap one, because it has met too few
+    /// of its seeds. Nodes that would bootstrap a cluster together with this one wait for it.
+    #[must_use]
+    pub fn awaits_seeds(&self, now: Timestamp) -> bool {
+        self.joiner.awaits_seeds(self.reconciler.known(), now)
+    }
+
+    /// Seeds at whose address no live node is known.
+    #[must_use]
+    pub fn unmet_seeds(&self) -> Vec<SocketAddr> {
+        self.joiner.unmet_seeds(self.reconciler.known())
+    }
+
+    /// Whether this process should wait for another one that has its node ID, instead of ending. The
+    /// other one may be about to stop, as when Kubernetes starts a pod before the old one is gone.
+    /// Waiting is safe as long as no node has let this one in, and it cannot start a cluster itself.
+    #[must_use]
+    pub fn may_wait_for_id(&self, now: Timestamp) -> bool {
+        self.joiner.may_wait_for_id(self.reconciler.known(), now)
+    }
+
+    /// Sets the nodes to join, as far as their addresses are known.
+    pub fn set_seeds(&mut self, seeds: Seeds) {
+        self.joiner.set_seeds(seeds);
+    }
+
+    /// Sets the reasons why seeds cannot be joined, which `status` shows.
+    pub fn set_join_troubles(&mut self, troubles: Vec<Box<str>>) {
+        self.reconciler.set_join_troubles(troubles);
+    }
+
+    /// Sets the secrets that this node uses and accepts, which the other nodes hear of.
+    pub fn set_secrets(&mut self, secrets: HeldSecrets<SecretId>) {
+        self.secrets = secrets;
+    }
+
+    /// Handles an event from gossip.
+    ///
+    /// # Errors
+    /// If the live nodes do not form a valid ring. The view stays as it was.
+    pub fn handle_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
+        if let MemberEvent::Renewed { generation, cause } = *event {
+            let what = MemberChangeKind::Returned;
+            let change = MemberChange { node: self.info().node, generation, what, cause };
+            self.out.push(ControlEffect::LogMember(change, self.info().name.clone()));
+            self.follower.doubt_ring();
+            return self.reconciler.rejoin_after_partition(generation, &mut self.out);
+        }
+        // If this node has just stalled, it may simply have missed the join.
+        if let Some(stranger) = self.reconciler.known().serving_stranger(event)
+            && self.authority.may_execute(now)
+        {
+            // That starts a dispute, which decides who has to catch up.
+            self.reconciler.declare_down(stranger, Cause::ServedApart, now, &mut self.out)?;
+        } else if let Some(peer) = self.reconciler.known().down_except_in_gossip(event) {
+            self.out.push(ControlEffect::DeclareDown(peer));
+        }
+        self.apply_event(event, now)
+    }
+
+    fn apply_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
+        let mut found_older_cluster = false;
+        if let MemberEvent::NodeInfo(info) = event {
+            self.flushes.apply_floor(info.flush_floor);
+            found_older_cluster = self.reconciler.known().reveals_older_cluster(info);
+        }
+        self.reconciler.apply_event(event, now, &mut self.out)?;
+        if !found_older_cluster {
+            return Ok(());
+        }
+        // Otherwise this node would serve again at once, by the ring of its own cluster.
+        self.follower.doubt_ring();
+        self.reconciler.transition(LifecycleInput::Rejoin, &mut self.out)
+    }
+
+    /// Handles a new link to another node.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
+        self.peers.linked(link);
+        self.floors.start_over(link.node(), &mut self.out);
+        self.reconciler.epochs_mut().report_again(link.node());
+
+        self.unlinked.check_soon();
+        self.check_links()?;
+        self.update_link(link.node())?;
+        // The previous link may have closed before the message that its sync is done arrived.
+        self.reconciler.ensure_sync_if_joining(link.node());
+        Ok(())
+    }
+
+    /// Handles the loss of a link.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_unlinked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
+        self.peers.unlinked(link);
+        self.update_link(link.node())
+    }
+
+    /// Publishes the view anew if the link matters for it: a node that does not execute receives
+    /// copies only while it is linked.
+    fn update_link(&mut self, node: NodeId) -> Result<(), RingError> {
+        let membership = self.reconciler.known().membership();
+        if membership.is_live(node) && !membership.can_execute(node) {
+            self.reconciler.publish(&mut self.out)?;
+        }
+        Ok(())
+    }
+
+    /// Leaves out a node that cannot be in one cluster with this one. Returns false if that was
+    /// known.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_incompatible(
+        &mut self,
+        peer: NodeGeneration,
+        why: Incompatibility,
+    ) -> Result<bool, RingError> {
+        let is_new = self.reconciler.exclude(peer, why, &mut self.out)?;
+        let is_serving = self.reconciler.known().membership().can_execute(peer.node);
+        // Other nodes may be compatible with both, and would let this one in beside a node that
+        // cannot call it.
+        if why == Incompatibility::Version && is_serving && !self.has_served() {
+            let reason = self.members().explain_incompatibility(peer.node, self.info());
+            self.reconciler.set_end_reason(reason.map(Into::into));
+        }
+        Ok(is_new)
+    }
+
+    /// Handles another process that serves with this node's ID. Returns whether this one must end:
+    /// it must if it came second, or was replaced while it stalled.
+    pub fn handle_id_in_use(&mut self, other: IdInUse) -> bool {
+        let must_end = self.info().state == NodeState::Joining || other.has_replaced_this;
+        if must_end {
+            let name = &self.info().name;
+            let reason = format!(
+                "node ID \"{name}\" is already in use by {}: give each node a host name or a --node-id of its own",
+                other.by
+            );
+            self.reconciler.set_end_reason(Some(reason.into()));
+        }
+        must_end
+    }
+
+    /// Handles a report that the process of this generation has ended, and probes it.
+    pub fn handle_process_exit(&mut self, ended: NodeGeneration, now: Timestamp) {
+        self.exits.begin(ended, &self.peers, now, &mut self.out);
+    }
+
+    /// Handles a frame from another node. Returns false if the frame is invalid and the link must
+    /// be closed.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_frame(
+        &mut self,
+        link: &Arc<Link>,
+        frame: &[u8],
+        now: Timestamp,
+    ) -> Result<bool, RingError> {
+        let node = link.node();
+        let peer = NodeGeneration { node, generation: link.generation() };
+        let message = match self.receive(link, frame, now) {
+            Err(InvalidMessage) => return Ok(false),
+            Ok(None) => return Ok(true),
+            Ok(Some(message)) => message,
+        };
+        match message {
+            ControlMessage::SyncDone(announced, by) => {
+                self.reconciler.note_synced_by(node, announced, by);
+            }
+            ControlMessage::ApplyPhase(Some(_), rings)
+                if self.reconciler.known().is_ring_of_minority(&rings) =>
+            {
+                self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
+            }
+            ControlMessage::ApplyPhase(Some(call), rings) => {
+                self.follower.handle_phase(link, call, rings, &mut self.reconciler, &mut self.out);
+            }
+            // A ring without a call corrects a coordinator that is behind.
+            ControlMessage::ApplyPhase(None, rings) => {
+                let known = self.reconciler.known();
+                self.coordinator.handle_newer_ring(&rings, &mut self.follower, known);
+            }
+            ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
+            ControlMessage::LeaseRequest(request) => {
+                let takeover = self.reconciler.takeover_mut();
+                let reply = takeover.grant_lease(node, request, now, &mut self.out);
+                self.out.reply(link, reply);
+            }
+            ControlMessage::RevokeReadLease(call) => {
+                self.reconciler.takeover_mut().leases().give_up_reads(node);
+                self.out.reply(link, ControlReply::Accept(call));
+            }
+            ControlMessage::Epochs(report) => self.reconciler.handle_epoch_report(peer, *report),
+            ControlMessage::KeepJournal { call, epoch, keeper, keys } => {
+                let is_kept = self.reconciler.epochs_mut().keep(epoch, keeper, &keys);
+                self.out.reply(
+                    link,
+                    if is_kept { ControlReply::Accept(call) } else { ControlReply::Refuse(call) },
+                );
+            }
+            // A node may announce only itself.
+            ControlMessage::Announce(_, info) if info.node != node => return Ok(false),
+            ControlMessage::Announce(call, info) => self.handle_announce(link, call, info, now)?,
+        }
+        Ok(true)
+    }
+
+    /// Handles replies and requests as a worker's lane does. Returns a message about the cluster.
+    fn receive(
+        &mut self,
+        link: &Arc<Link>,
+        frame: &[u8],
+        now: Timestamp,
+    ) -> Result<Option<ControlMessage>, InvalidMessage> {
+        let Ok(message) = &Message::decode(frame) else { return Err(InvalidMessage) };
+        if self.worker.rpc().take_reply(link, message, None, || now)
+            || self.server.serve(link, message)? == Served::Done
+        {
+            return Ok(None);
+        }
+        ControlMessage::accept(self.worker.router(), &self.flushes, link, message)
+    }
+
+    fn handle_announce(
+        &mut self,
+        link: &Arc<Link>,
+        call: u32,
+        info: NodeInfo,
+        now: Timestamp,
+    ) -> Result<(), RingError> {
+        let node = info.node;
+        // A node that joins announces the same state, but only by gossip.
+        let is_shutting_down = info.state == NodeState::Joining;
+        if is_shutting_down {
+            self.reconciler.note_shutdown(NodeGeneration { node, generation: info.generation });
+        }
+        self.apply_event(&MemberEvent::NodeInfo(info), now)?;
+        let barrier = if is_shutting_down {
+            // Gossip may have been faster.
+            self.reconciler.publish(&mut self.out)?;
+            self.work.barrier_with_requests(node)
+        } else {
+            self.work.barrier(Some(node))
+        };
+        self.announces.add(link, call, barrier);
+        self.acknowledge_announces();
+        Ok(())
+    }
+
+    /// Finishes a batch of frames that arrived together.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_idle(&mut self) -> Result<(), RingError> {
+        self.acknowledge_announces();
+        let result = self.advance_ring_follower();
+        self.server.finish_jobs();
+        result
+    }
+
+    /// Handles the built tables of a ring.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_built_rings(&mut self, built: BuiltRings) -> Result<(), RingError> {
+        self.follower.handle_built(built);
+        self.advance_ring_follower()
+    }
+
+    /// Advances everything that depends on time.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
+        if !self.authority.has_ticked_lately(now) {
+            self.reconciler.transition(LifecycleInput::StepDown, &mut self.out)?;
+        }
+        self.authority.tick(now);
+        self.peers.tick(now);
+        self.exits.check(&mut self.reconciler, now, &mut self.out)?;
+        // A worker may have sent a call by the previous view just before this one replaced it.
+        for (node, _) in self.members().iter().filter(|(_, member)| !member.is_live()) {
+            self.peers.down(node);
+        }
+        self.reconciler.takeover_mut().advance_read_leases(now, &mut self.out);
+        self.memory.rebalance(now);
+        self.server.finish_jobs();
+        self.acknowledge_announces();
+        self.withdrawal.check(&mut self.reconciler, now, &mut self.out)?;
+        self.reconciler.advance_epochs(&mut self.out);
+        if self.withdrawal.is_out() {
+            // A node that is out neither joins, nor syncs or leads others.
+            self.leaver.advance_while_out();
+
+            self.reconciler.check_begun_work(&mut self.out)?;
+            return self.check_links();
+        }
+        self.reconciler.advance_failover();
+        self.keep_peers_up_to_date(now);
+        self.reconciler.check_begun_work(&mut self.out)?;
+        self.check_links()?;
+        self.advance_ring_follower()?;
+        self.advance_own_changes(now)?;
+        // If this node just started a phase as the coordinator, it applies that phase at once.
+        self.advance_ring_follower()?;
+        self.reconciler.forget_members(now, &mut self.out)
+    }
+
+    /// Sends the peers what is due: the time, recent reads, lease requests, syncs and flushes.
+    fn keep_peers_up_to_date(&mut self, now: Timestamp) {
+        let others = self.reconciler.known().membership().live_others();
+        self.clocks.advance(&others, now, &mut self.out);
+        self.namespaces.advance(&mut self.reconciler, &others, now, &mut self.out);
+        let reads = self.reads.take_reports();
+        self.has_many_reads = reads.are_many;
+        for (primary, hashes) in self.reads.mark_as_read(&reads.mirrored_here, now) {
+            self.out.tell(vec![primary], ControlNotice::Refill(hashes));
+        }
+        for (owner, hashes) in reads.by_owner {
+            self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
+        }
+        self.reconciler.takeover_mut().leases().step(&others, now, &mut self.out);
+        let input =
+            SyncInput { is_settled: self.is_settled(), awaits_seeds: self.awaits_seeds(now) };
+        self.reconciler.advance_syncs(input, now, &mut self.out);
+        self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
+        self.reconciler.announce_flush_floor(now, &mut self.out);
+        self.floors.advance(&others, now, &mut self.out);
+        self.configuration.raise_members_seen(others.len() + 1);
+        self.reconciler.announce_configuration(self.secrets, &mut self.out);
+    }
+
+    /// Advances the changes that this node drives: its join, its stop or drain, and the ring change
+    /// that it coordinates.
+    fn advance_own_changes(&mut self, now: Timestamp) -> Result<(), RingError> {
+        let reconciler = &mut self.reconciler;
+        self.joiner.advance(
+            &mut self.follower,
+            &self.coordinator,
+            reconciler,
+            now,
+            &mut self.out,
+        )?;
+        self.leaver.advance(&self.follower, &self.coordinator, reconciler, &mut self.out)?;
+        self.coordinator.advance(&mut self.follower, &mut self.reconciler, now, &mut self.out);
+        Ok(())
+    }
+
+    /// Applies the ring that was received as soon as that is safe, and continues the work of its phase.
+    fn advance_ring_follower(&mut self) -> Result<(), RingError> {
+        if let Some(phase) = self.follower.poll_ready_phase(&mut self.reconciler, &mut self.out)? {
+            self.coordinator.reset_progress();
+            self.follower.apply(phase, &mut self.reconciler, &mut self.out)?;
+        }
+        self.follower.advance(&mut self.reconciler, &mut self.out);
+        Ok(())
+    }
+
+    fn acknowledge_announces(&mut self) {
+        let membership = self.reconciler.known().membership();
+        self.announces.acknowledge(
+            self.worker.router(),
+            &self.repairs.stale,
+            membership,
+            &mut self.out,
+        );
+    }
+
+    fn check_links(&mut self) -> Result<(), RingError> {
+        self.unlinked.check(
+            &self.peers,
+            self.clock.now(),
+            &self.withdrawal,
+            &mut self.reconciler,
+            &mut self.out,
+        )
+    }
+
+    /// Takes the next message for other nodes.
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.out.pop_transmit()
+    }
+
+    /// Takes the next action for the caller to carry out.
+    pub fn poll_effect(&mut self) -> Option<ControlEffect> {
+        self.out.pop_effect()
+    }
+
+    /// Takes the next ring whose tables another thread should build.
+    pub fn poll_ring_build(&mut self) -> Option<RingBuild> {
+        self.follower.poll_build()
+    }
+
+    /// Stops executing at once, and announces the shutdown. Returns true once all work has ended
+    /// and the other nodes have taken over. Call it again until then.
+    #[must_use]
+    pub fn poll_shutdown(&mut self) -> bool {
+        // A shutdown publishes no view, so nothing can fail.
+        let _ = self.reconciler.transition(LifecycleInput::ShutDown, &mut self.out);
+        let _ = self.reconciler.check_begun_work(&mut self.out);
+        let own = self.reconciler.known().own();
+        *own.lifecycle() == Lifecycle::Ended && own.is_announcement_answered()
+    }
+
+    /// Whether the other nodes have this one's last journal, after [`Controller::poll_shutdown`].
+    #[must_use]
+    pub fn has_closed_epoch(&self) -> bool {
+        self.reconciler.recorder().is_closed()
+    }
+
+    /// What a warm file needs beside the items.
+    #[must_use]
+    pub fn save_epochs(&self) -> EpochReport {
+        self.reconciler.recorder().epochs().save()
+    }
+
+    /// Hands the invalidations for remotes over to other nodes, after [`Controller::poll_shutdown`].
+    /// Returns true once that has ended, which it does within two calls of its own time limit.
+    pub fn poll_outbox_closed(&mut self) -> bool {
+        let begin = || {
+            OutboxClosing::begin(
+                &self.remotes,
+                &self.peers,
+                &self.clock,
+                &self.cluster_clock,
+                &self.reconciler.known().membership().live_others(),
+            )
+        };
+        !self.remotes.has_targets() || self.closing.get_or_insert_with(begin).poll(&mut self.out)
+    }
+}
+
+impl fmt::Debug for Controller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Controller")
+            .field("reconciler", &self.reconciler)
+            .field("follower", &self.follower)
+            .field("coordinator", &self.coordinator)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,388 @@
+//! Coordinates ring changes. The node that has served longest drives each change: it sends every
+//! phase to all live nodes, and starts the next phase once all of them have finished the last.
+
+use super::ring_follower::RingFollower;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
+use crate::reconciler::Reconciler;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_cluster::{
+    CoordinatorInput, EpochOrder, Member, NodeInfo, NodeState, OwnerInput, RingPhase, RingState,
+    RingVersion,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Milliseconds before a ring phase is announced again to a node that has not followed it. Some
+/// slots may have no primary until then.
+const PHASE_ANNOUNCE_SOON_MS: u64 = 20;
+
+/// Milliseconds before a ring phase is announced again to a node that has data to transfer first.
+const PHASE_ANNOUNCE_MS: u64 = 100;
+
+/// Number of times that the interval [`PHASE_ANNOUNCE_MS`] doubles.
+const PHASE_ANNOUNCE_DOUBLINGS: u32 = 3;
+
+/// Number of late attempts after which the limit of `hand_over` doubles with each attempt, up to
+/// eight times its value.
+const HAND_OVER_TRIES: u32 = 4;
+
+/// Number of times that the pause before the next attempt doubles after a late `hand_over`. The
+/// first pause is as long as the first limit.
+const HAND_OVER_DOUBLINGS: u32 = 7;
+
+/// Milliseconds after which the coordinator logs the nodes that a ring phase waits for. The
+/// interval doubles after each line. Phases with little data to transfer take some tenths of a
+/// second.
+pub const PHASE_WAIT_LOG_MS: u64 = 5000;
+
+/// A phase that waits longer is logged: a node has trouble, or much data to transfer.
+const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);
+
+/// What this node has sent as the coordinator, and which peers have applied it.
+#[derive(Debug, Default)]
+pub(crate) struct Coordinator {
+    /// The end of the first grace period after this process started.
+    grace_ends_at: Timestamp,
+    /// The highest epoch of a coordinator that other nodes answered with, and that coordinator.
+    seen: Option<(u64, NodeId)>,
+    /// The epoch of this coordinator in which all owners have applied one of its phases.
+    established: Option<u64>,
+    /// How many hand-overs in a row timed out, and when the next one may start.
+    timeouts: u32,
+    next_hand_over_at: Timestamp,
+    sent: BTreeMap<NodeId, SentPhase>,
+    /// Nodes that have not finished the present phase, and since when they are waited for.
+    awaited: BTreeMap<NodeId, Timestamp>,
+    /// How often the nodes that are overdue were logged.
+    waits_logged: u32,
+}
+
+/// A phase of a ring change that waits too long.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PhaseWait {
+    /// The phase.
+    pub phase: RingPhase,
+    /// How long the phase has waited.
+    pub waited: Duration,
+    /// The names of the nodes that have not finished the phase.
+    pub names: Vec<Box<str>>,
+}
+
+/// The ring that was last sent to a peer, and how the peer answered.
+#[derive(Debug)]
+struct SentPhase {
+    generation: u64,
+    version: RingVersion,
+    /// How often the ring was sent again since the peer applied it.
+    tries: u32,
+    /// The peer has applied the ring, but may still have work to do for this phase.
+    has_applied: bool,
+    state: SendState,
+}
+
+#[derive(Debug)]
+enum SendState {
+    Sent(Answers),
+    /// The peer did not answer, or has not finished. The ring is sent again at this time.
+    RetryAt(Timestamp),
+    Acknowledged,
+}
+
+/// The live nodes with their generations, and whether they have all data that they own.
+type LiveNodes = BTreeMap<NodeId, (u64, bool)>;
+
+impl Coordinator {
+    pub(crate) fn new(grace_ends_at: Timestamp) -> Self {
+        Self { grace_ends_at, ..Self::default() }
+    }
+
+    /// Whether every peer has finished the last ring that this node sent, if it sent any.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.sent.values().all(|sent| matches!(sent.state, SendState::Acknowledged))
+    }
+
+    /// Whether the other side of a partition may have continued: one of its nodes has not sent its
+    /// info yet, or serves and has not applied the ring of this node.
+    pub(crate) fn is_in_doubt(&self, follower: &RingFollower, known: &Knowledge) -> bool {
+        let may_differ = |(node, member): (NodeId, &Member)| {
+            let follows = || self.has_applied(node, member.generation);
+            let is_known = member.current_info().is_some();
+            member.is_live() && (!is_known || known.membership().can_execute(node) && !follows())
+        };
+        let mut others = known.members().iter().filter(|&(node, _)| node != known.me());
+        follower.may_be_outdated() && others.any(may_differ)
+    }
+
+    /// Forgets all answers, because a new phase or coordinator begins.
+    pub(crate) fn reset_progress(&mut self) {
+        self.sent.clear();
+        self.awaited.clear();
+        self.waits_logged = 0;
+    }
+
+    /// Handles the message of a peer that has applied a ring. A second message means that the peer
+    /// has also finished the work of the phase, so the ring is sent again at once.
+    pub(crate) fn note_applied(&mut self, node: NodeId, version: RingVersion) {
+        let sent = self.sent.get_mut(&node).filter(|sent| sent.version == version);
+        let Some(sent) = sent else { return };
+        let may_resend = match &sent.state {
+            SendState::Sent(answers) => answers.is_complete(),
+            SendState::RetryAt(_) => true,
+            SendState::Acknowledged => false,
+        };
+        if sent.has_applied && may_resend {
+            sent.state = SendState::RetryAt(Timestamp::default());
+        }
+        sent.has_applied = true;
+    }
+
+    /// Handles a ring from a peer that refused this coordinator's ring as older than its own.
+    pub(crate) fn handle_newer_ring(
+        &mut self,
+        theirs: &RingState,
+        follower: &mut RingFollower,
+        known: &Knowledge,
+    ) {
+        let coordinator = known.coordinator().filter(|&node| node == known.me());
+        let Some(mine) = known.rings().filter(|_| follower.is_up_to_date()) else { return };
+        if theirs.cluster == mine.cluster {
+            self.seen = self.seen.max(Some((theirs.coordinator_epoch, theirs.coordinator)));
+        }
+        if let Some(next) = mine.corrected_by(theirs, coordinator, self.seen) {
+            let has_missed_phases = mine.compare_epoch(&next) != EpochOrder::Next;
+            follower.follow(next);
+            if has_missed_phases {
+                follower.note_missed_phases();
+            }
+        }
+    }
+
+    /// Drives the ring change if this node is the coordinator: sends the present phase to all live
+    /// nodes, and starts the next one.
+    pub(crate) fn advance(
+        &mut self,
+        follower: &mut RingFollower,
+        reconciler: &mut Reconciler,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let known = reconciler.known();
+        let Some(applied) = known.rings().filter(|_| follower.is_up_to_date()) else { return };
+        let me = known.me();
+        let Some(rings) = applied.led_by(me, known.coordinator(), self.seen) else {
+            self.reset_progress();
+            if reconciler.set_overdue_nodes(Vec::new()) {
+                reconciler.publish_overview();
+            }
+            return;
+        };
+        if rings.version() != applied.version() {
+            reconciler.set_coordinator(rings.coordinator_epoch, me);
+            self.reset_progress();
+            reconciler.set_overdue_nodes(Vec::new());
+        }
+        let live = live_nodes(reconciler.known());
+        self.send_phase(&rings, &live, reconciler.known(), now, out);
+        let late_after = (rings.phase == RingPhase::HandOver).then(|| {
+            // The limit doubles after several timeouts, so that busy nodes finish in the end.
+            let doublings = self.timeouts.saturating_sub(HAND_OVER_TRIES).min(3);
+            follower.hand_over_limit(reconciler.known()) * (1 << doublings)
+        });
+        let input = self.assess(&rings, live, late_after, follower, reconciler, now);
+        let Some(next) = rings.next(&input) else {
+            let awaited = self.awaited_in(&rings, &input.live, follower, reconciler);
+            return self.log_phase_wait(rings.phase, &awaited, reconciler, now, out);
+        };
+        if next.phase == RingPhase::Commit {
+            self.timeouts = 0;
+        } else if input.is_late && !input.is_acknowledged {
+            let limit = follower.hand_over_limit(reconciler.known());
+            let pause = limit * (1 << self.timeouts.min(HAND_OVER_DOUBLINGS));
+            self.next_hand_over_at = now + pause;
+            self.timeouts += 1;
+        }
+        follower.follow(next);
+    }
+
+    /// Sends the ring to all live nodes that have not finished its phase.
+    fn send_phase(
+        &mut self,
+        rings: &RingState,
+        live: &LiveNodes,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let version = rings.version();
+        let mut bytes: Option<Rc<[u8]>> = None;
+        self.sent.retain(|node, _| live.contains_key(node));
+        for (&node, &(generation, _)) in live.iter().filter(|&(&node, _)| node != known.me()) {
+            let sent = self.sent.get_mut(&node);
+            let sent = sent.filter(|it| (it.generation, it.version) == (generation, version));
+            let (must_send, tries, has_applied) = match sent {
+                Some(sent) => (sent.poll_resend(rings.phase, now), sent.tries, sent.has_applied),
+                None => (true, 0, false),
+            };
+            if must_send && known.is_linked(node) {
+                let bytes =
+                    bytes.get_or_insert_with(|| ringcached_wire::encode_rings(rings).into());
+                let call = ControlCall::ApplyPhase(Rc::clone(bytes));
+                let state = SendState::Sent(out.call(vec![node], call, now));
+                // Tries count only once the peer has applied the ring. Until then the pauses stay
+                // short.
+                let tries = tries + u32::from(has_applied);
+                let sent = SentPhase { generation, version, tries, has_applied, state };
+                self.sent.insert(node, sent);
+            }
+        }
+    }
+
+    /// Sums up how far the nodes are with the present phase, which is late after `late_after`.
+    fn assess(
+        &mut self,
+        rings: &RingState,
+        live: LiveNodes,
+        late_after: Option<Duration>,
+        follower: &RingFollower,
+        reconciler: &Reconciler,
+        now: Timestamp,
+    ) -> CoordinatorInput {
+        let known = reconciler.known();
+        let me = known.me();
+        let peers = live
+            .iter()
+            .filter(|&(&node, &(_, is_complete))| node != me && rings.waits_for(node, is_complete));
+        let mut peers = peers.map(|(&node, &(generation, _))| (node, generation));
+        let must_pause = rings.phase == RingPhase::Fill && now < self.next_hand_over_at;
+        let is_acknowledged =
+            peers.clone().all(|(node, generation)| self.has_acknowledged(node, generation))
+                && follower.has_finished_phase(reconciler)
+                && !must_pause;
+        if peers.all(|(node, generation)| self.has_applied(node, generation)) {
+            self.established = Some(rings.coordinator_epoch);
+        }
+        let owners = OwnerInput {
+            me: known.info(),
+            members: known.members(),
+            live: &live,
+            started_lately: now < self.grace_ends_at,
+        };
+        let wanted = rings
+            .wanted_owners(&owners, |node, generation| self.has_acknowledged(node, generation));
+        CoordinatorInput {
+            me,
+            wanted,
+            agreed_settings: known.agreed_settings(),
+            live,
+            is_acknowledged,
+            is_established: self.established == Some(rings.coordinator_epoch),
+            is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),
+            has_majority: known.has_majority(Member::is_live),
+        }
+    }
+
+    /// The nodes that have not finished the present phase, which may include this one.
+    fn awaited_in(
+        &self,
+        rings: &RingState,
+        live: &LiveNodes,
+        follower: &RingFollower,
+        reconciler: &Reconciler,
+    ) -> BTreeSet<NodeId> {
+        let me = reconciler.known().me();
+        let has_finished = follower.has_finished_phase(reconciler);
+        if rings.phase == RingPhase::Settled && self.is_idle() && has_finished {
+            return BTreeSet::new();
+        }
+        let catches_up = |node: NodeId, is_synced: bool| {
+            let stays = rings.had(node) && rings.will_have(node);
+            rings.phase == RingPhase::Fill && !is_synced && stays
+        };
+        let lacks = |&(&node, &(generation, is_synced)): &(&NodeId, &(u64, bool))| {
+            let is_finished =
+                if node == me { has_finished } else { self.has_acknowledged(node, generation) };
+            let is_awaited = node == me || rings.waits_for(node, is_synced);
+            is_awaited && (!is_finished || catches_up(node, is_synced))
+        };
+        live.iter().filter(lacks).map(|(&node, _)| node).collect()
+    }
+
+    /// Records the nodes that a phase has waited for too long, and logs them.
+    fn log_phase_wait(
+        &mut self,
+        phase: RingPhase,
+        awaited: &BTreeSet<NodeId>,
+        reconciler: &mut Reconciler,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let since = &mut self.awaited;
+        since.retain(|node, _| awaited.contains(node));
+        let waits =
+            awaited.iter().map(|&node| (node, now.since(*since.entry(node).or_insert(now))));
+        let late: Vec<_> = waits.filter(|&(_, waited)| waited >= PHASE_WAIT).collect();
+        if reconciler.set_overdue_nodes(late.iter().map(|&(node, _)| node).collect()) {
+            reconciler.publish_overview();
+        }
+        let Some(waited) = late.iter().map(|&(_, waited)| waited).max() else {
+            self.waits_logged = 0;
+            return;
+        };
+        if waited >= PHASE_WAIT * (1 << self.waits_logged.min(20)) {
+            self.waits_logged += 1;
+            let names = late.iter().map(|&(node, _)| reconciler.known().name(node)).collect();
+            out.push(ControlEffect::LogPhaseWait(PhaseWait { phase, waited, names }));
+        }
+    }
+
+    /// Whether a peer has applied the ring that this node sent it as the coordinator.
+    fn has_applied(&self, node: NodeId, generation: u64) -> bool {
+        let sent = self.sent.get(&node);
+        sent.is_some_and(|sent| sent.generation == generation && sent.has_applied)
+    }
+
+    fn has_acknowledged(&self, node: NodeId, generation: u64) -> bool {
+        self.sent.get(&node).is_some_and(|sent| {
+            sent.generation == generation && matches!(sent.state, SendState::Acknowledged)
+        })
+    }
+}
+
+impl SentPhase {
+    /// Takes the peer's answer if it has arrived. Returns whether the ring must be sent again now.
+    fn poll_resend(&mut self, phase: RingPhase, now: Timestamp) -> bool {
+        match &self.state {
+            SendState::RetryAt(at) => return now >= *at,
+            SendState::Sent(answers) if answers.is_complete() => {
+                if answers.is_accepted() {
+                    self.state = SendState::Acknowledged;
+                    self.has_applied = true;
+                } else {
+                    self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase)));
+                }
+            }
+            SendState::Sent(_) | SendState::Acknowledged => {}
+        }
+        false
+    }
+
+    fn pause_ms(&self, phase: RingPhase) -> u64 {
+        match phase {
+            // A transfer takes as long as there is data, so the pauses grow.
+            RingPhase::Fill if self.has_applied => {
+                PHASE_ANNOUNCE_MS << self.tries.min(PHASE_ANNOUNCE_DOUBLINGS)
+            }
+            _ => PHASE_ANNOUNCE_SOON_MS,
+        }
+    }
+}
+
+fn live_nodes(known: &Knowledge) -> LiveNodes {
+    let entry = |info: &NodeInfo| (info.node, (info.generation, info.state != NodeState::Joining));
+    let me = (known.info().generation, known.lifecycle().executes());
+    known.membership().live_infos().map(entry).chain([(known.me(), me)]).collect()
+}

@@ -1,0 +1,171 @@
+//! A stop or a drain: the node first hands over data that others need, and serves until then.
+//!
+//! A node that drains leaves for good and hands over all its slots. A node that stops keeps its
+//! slots, and hands over only data that no other live node has. It first announces that it stops,
+//! and checks the copies of the others after they have answered. So if two nodes stop at once, at
+//! least one knows of the other, and does not rely on its copies.
+
+use super::coordinator::Coordinator;
+use super::ring_follower::RingFollower;
+use crate::decisions::stop_risk::{RiskAssessor, StopRisk};
+use crate::draining::{DrainHandle, DrainOutcome, HandOverScope};
+use crate::effects::EffectQueue;
+use crate::knowledge::Knowledge;
+use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
+use crate::knowledge::membership::Membership;
+use crate::reconciler::Reconciler;
+use ringcached_cluster::{NodeInfo, NodeState, RingPhase};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::SharedView;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Milliseconds that a stopping node waits for nodes that stopped just before it. If they restart
+/// in time, no data has to be transferred.
+const RETURN_MS: u64 = 2000;
+
+/// How long nodes that are down count as about to return.
+const RETURN: Duration = Duration::from_millis(RETURN_MS);
+
+/// Decides when a node that was asked to stop or to drain may end.
+pub(crate) struct Leaver {
+    drain: DrainHandle,
+    risks: RiskAssessor,
+    store: Arc<Store>,
+    view: SharedView,
+    clock: Arc<Clock>,
+    /// When this node was asked to stop or to leave.
+    since: Option<Timestamp>,
+}
+
+impl Leaver {
+    pub(crate) fn new(
+        drain: &DrainHandle,
+        risks: &RiskAssessor,
+        store: &Arc<Store>,
+        view: &SharedView,
+        clock: &Arc<Clock>,
+    ) -> Self {
+        Self {
+            drain: drain.clone(),
+            risks: risks.clone(),
+            store: Arc::clone(store),
+            view: view.clone(),
+            clock: Arc::clone(clock),
+            since: None,
+        }
+    }
+
+    /// Continues a requested stop or drain. A node announces that it leaves only while it serves,
+    /// because then it has all data that the next owners need.
+    pub(crate) fn advance(
+        &mut self,
+        follower: &RingFollower,
+        coordinator: &Coordinator,
+        reconciler: &mut Reconciler,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let Some(scope) = self.drain.requested_scope() else { return Ok(()) };
+        self.since.get_or_insert(self.clock.now());
+        let outcome = match scope {
+            HandOverScope::Drain => self.drain_outcome(follower, coordinator, reconciler),
+            HandOverScope::Stop => self.stop_outcome(reconciler.known()),
+        };
+        match outcome {
+            Some(outcome) => self.drain.end(outcome),
+            None => reconciler.transition(LifecycleInput::HandOver(scope), out)?,
+        }
+        Ok(())
+    }
+
+    /// Lets a node that has withdrawn stop at once. The others serve without it, so it has nothing to
+    /// hand over.
+    pub(crate) fn advance_while_out(&self) {
+        let drain = &self.drain;
+        if drain.requested_scope() == Some(HandOverScope::Stop) {
+            drain.end(DrainOutcome::Covered);
+        }
+    }
+
+    /// The outcome if no other node can take over.
+    fn outcome_alone(&self) -> DrainOutcome {
+        match self.store.stats().items {
+            0 => DrainOutcome::Empty,
+            _ => DrainOutcome::Alone,
+        }
+    }
+
+    fn drain_outcome(
+        &self,
+        follower: &RingFollower,
+        coordinator: &Coordinator,
+        reconciler: &Reconciler,
+    ) -> Option<DrainOutcome> {
+        let known = reconciler.known();
+        let membership = known.membership();
+        let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
+        let me = known.me();
+        let is_over = rings.phase == RingPhase::Settled || !known.own().has_served();
+        if !rings.has(me) && is_over {
+            let all_know = rings.coordinator != me || coordinator.is_idle();
+            let is_finished = follower.has_finished_phase(reconciler);
+            return (is_finished && all_know).then_some(DrainOutcome::HandedOver);
+        }
+        let others = rings.old.iter().chain(&rings.new).map(|node| node.id);
+        let linked = membership.live_others().into_iter().filter(|&node| known.is_linked(node));
+        let mut others = others.filter(|&node| node != me).chain(linked);
+        others.all(|node| !stays(node, membership)).then(|| self.outcome_alone())
+    }
+
+    /// The outcome of a requested stop, once the node may end. It drains instead if some of its slots
+    /// have no other owner that could keep their data.
+    fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
+        let membership = known.membership();
+        let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
+        // A node that served and joins again may have data that others lack.
+        if !known.own().has_served() {
+            return Some(DrainOutcome::Covered);
+        }
+        // No other node relies on the copies of a joining node.
+        let is_known = known.info().state == NodeState::Joining
+            || *known.lifecycle() == Lifecycle::Stopping && known.own().is_announcement_answered();
+        if !is_known || rings.phase.moves_primaries() {
+            return None;
+        }
+        let StopRisk { impact, items, .. } = self.risks.stop_risk();
+        let is_alone = !membership.live_others().into_iter().any(|node| stays(node, membership));
+        if items == 0 && is_alone {
+            return Some(DrainOutcome::Empty);
+        }
+        if items == 0 || impact.is_covered() {
+            return Some(DrainOutcome::Covered);
+        }
+        // Nodes that restarted a moment ago still catch up, and others may come back soon.
+        let now = self.clock.now();
+        let may_return = self.since.is_some_and(|since| now < since + RETURN);
+        let mut reader = self.view.reader();
+        let is_gone =
+            |node| !membership.live_others().contains(&node) || membership.has_shut_down(node);
+        let may_have_data = |node| stays(node, membership) || may_return && is_gone(node);
+        if reader.view().each_slot_has_another(known.me(), may_have_data) {
+            return None;
+        }
+        if is_alone {
+            return Some(DrainOutcome::Alone);
+        }
+        self.drain.begin(HandOverScope::Drain);
+        None
+    }
+}
+
+/// Whether another node is live and is not about to end too.
+fn stays(node: NodeId, membership: &Membership) -> bool {
+    let ends = |info: &NodeInfo| matches!(info.state, NodeState::Leaving | NodeState::Stopping);
+    let member = membership.members().find(node).filter(|member| member.is_live());
+    // A node that has just restarted may not have sent its info yet.
+    member.is_some_and(|member| !member.current_info().is_some_and(ends))
+        && !membership.has_shut_down(node)
+}

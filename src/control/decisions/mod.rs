@@ -1,0 +1,12 @@
+//! The parts that decide when something changes. The reconciler then makes the change.
+
+pub(crate) mod announces;
+pub(crate) mod coordinator;
+pub(crate) mod joining;
+pub(crate) mod leaving;
+pub(crate) mod possible_exit;
+pub(crate) mod reachability;
+pub(crate) mod ring_follower;
+pub(crate) mod stop_risk;
+pub(crate) mod symptoms;
+pub(crate) mod withdrawal;

@@ -1,0 +1,80 @@
+//! Ended processes of other nodes, as reported by the TCP stack of their machines.
+//!
+//! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
+//! probed once more over QUIC, and only a node that does not answer counts as down.
+
+use crate::effects::EffectQueue;
+use crate::reconciler::Reconciler;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::Peers;
+use ringcached_cluster::Cause;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::RingError;
+use ringcached_wire::NodeGeneration;
+
+/// A failover that takes longer waits for something that faster ticks would not bring about.
+const FAILOVER_MS: u64 = 25;
+
+/// The probes of processes that may have ended.
+#[derive(Debug, Default)]
+pub(crate) struct ExitProbes {
+    exits: Vec<PossibleExit>,
+    urgent_until: Timestamp,
+}
+
+/// A process that may have ended, and the probe that decides it.
+#[derive(Debug)]
+struct PossibleExit {
+    ended: NodeGeneration,
+    probe: Answers,
+    /// The probe fails at this time.
+    until: Timestamp,
+}
+
+impl ExitProbes {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.exits.is_empty()
+    }
+
+    /// Whether writes are waiting for a probe, or for the failover after it.
+    pub(crate) fn is_urgent(&self, now: Timestamp) -> bool {
+        now < self.urgent_until
+    }
+
+    pub(crate) fn begin(
+        &mut self,
+        ended: NodeGeneration,
+        peers: &Peers,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let probe = out.call(vec![ended.node], ControlCall::PathProbe(b""), now);
+        let until = now.after_ms(2 * peers.hedge_after_ms(ended.node));
+        self.urgent_until = self.urgent_until.max(until.after_ms(FAILOVER_MS));
+        self.exits.push(PossibleExit { ended, probe, until });
+    }
+
+    /// Reports nodes whose probe has failed as down. Others may take over their slots at once.
+    pub(crate) fn check(
+        &mut self,
+        reconciler: &mut Reconciler,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let is_over = |exit: &mut PossibleExit| now >= exit.until || exit.probe.is_complete();
+        let decided: Vec<PossibleExit> = self.exits.extract_if(.., is_over).collect();
+        for PossibleExit { ended, probe, .. } in decided {
+            let NodeGeneration { node, generation } = ended;
+            let member = reconciler.known().members().find(node);
+            let is_current = member.is_some_and(|it| it.generation == generation);
+            if !is_current || probe.is_accepted() {
+                continue;
+            }
+            reconciler.declare_down(ended, Cause::ProcessEnded, now, out)?;
+            // Gossip may have reported the node as down before, without knowing that its process
+            // has ended.
+            reconciler.takeover_mut().note_exit(node);
+        }
+        Ok(())
+    }
+}

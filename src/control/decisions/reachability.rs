@@ -1,0 +1,195 @@
+//! Nodes that gossip reaches but calls do not. Their certificates or versions may differ, or a
+//! firewall lets only gossip through.
+//!
+//! A joining node without links does not matter, so no other node waits for it. A serving node
+//! does: it is primary of its slots, and nodes that cannot call it cannot write to them. No other
+//! node may take over while it executes. So the node itself has to step down and join again. It
+//! knows from gossip which nodes are live, and which of them it can call.
+//!
+//! A node steps down if it reaches less than half of the serving nodes, itself included. With
+//! exactly half, it steps down if the least ID is on the other side. So of two groups that cannot
+//! call each other, at most one continues to serve.
+
+use super::withdrawal::Withdrawal;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::lifecycle::LifecycleInput;
+use crate::reconciler::Reconciler;
+use ringcached_calls::Peers;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Minimum milliseconds for which a node is reachable by gossip but not by calls before it counts
+/// as unlinked. A lost link is usually back by then, even on a busy machine.
+const UNLINKED_MS_MIN: u64 = 5000;
+
+/// Seconds between two log lines about a node that cannot be linked.
+const UNLINKED_LOG_S: u64 = 60;
+
+/// How often the links are checked.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+
+/// Live nodes without a link, and since when.
+#[derive(Debug)]
+pub(crate) struct UnlinkedPeers {
+    grace: Duration,
+    next_check_at: Timestamp,
+    since: BTreeMap<NodeId, Timestamp>,
+    logged_at: BTreeMap<NodeId, Timestamp>,
+}
+
+impl UnlinkedPeers {
+    /// Creates the state for a failure detector that reports dead nodes within `detection_time`. A
+    /// missing link counts only after twice that time, because by then a dead node is down.
+    pub(crate) fn new(detection_time: Duration) -> Self {
+        let grace = (2 * detection_time).max(Duration::from_millis(UNLINKED_MS_MIN));
+        let since = BTreeMap::new();
+        let logged_at = BTreeMap::new();
+        Self { grace, next_check_at: Timestamp::default(), since, logged_at }
+    }
+
+    /// Makes the next check due at once.
+    pub(crate) fn check_soon(&mut self) {
+        self.next_check_at = Timestamp::default();
+    }
+
+    /// Checks which nodes cannot be called, logs them, and steps down if they are too many.
+    pub(crate) fn check(
+        &mut self,
+        peers: &Peers,
+        now: Timestamp,
+        withdrawal: &Withdrawal,
+        reconciler: &mut Reconciler,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        if now < self.next_check_at {
+            return Ok(());
+        }
+        self.next_check_at = now + CHECK_PERIOD;
+        let known = reconciler.known();
+        let others = known.membership().live_others();
+        let unlinked = others.iter().copied().filter(|&node| !known.is_linked(node));
+        self.update(&unlinked.collect(), now);
+        if withdrawal.is_out() {
+            // The others refuse its requests, so its clients get an error at once.
+            peers.set_unreachable(others.into_iter().collect());
+            return Ok(());
+        }
+        let out_of_reach = self.out_of_reach(now);
+        for node in self.take_unlogged(&out_of_reach, now) {
+            out.push(ControlEffect::LogUnlinked(node));
+        }
+        let serving = known.membership().serving_others();
+        let steps_down =
+            known.lifecycle().executes() && must_step_down(known.me(), &serving, &out_of_reach);
+        peers.set_unreachable(out_of_reach);
+        if steps_down {
+            out.push(ControlEffect::LogSteppedDown);
+            reconciler.transition(LifecycleInput::StepDown, out)?;
+        }
+        Ok(())
+    }
+
+    /// Updates the list of live nodes that have no link.
+    fn update(&mut self, unlinked: &BTreeSet<NodeId>, now: Timestamp) {
+        self.since.retain(|node, _| unlinked.contains(node));
+        self.logged_at.retain(|node, _| unlinked.contains(node));
+        for &node in unlinked {
+            self.since.entry(node).or_insert(now);
+        }
+    }
+
+    /// The nodes whose links have been missing for too long.
+    fn out_of_reach(&self, now: Timestamp) -> BTreeSet<NodeId> {
+        let is_long = |&(_, &since): &(&NodeId, &Timestamp)| now >= since + self.grace;
+        self.since.iter().filter(is_long).map(|(&node, _)| node).collect()
+    }
+
+    /// The unreachable nodes that must be logged now.
+    fn take_unlogged(&mut self, out_of_reach: &BTreeSet<NodeId>, now: Timestamp) -> Vec<NodeId> {
+        let interval = Duration::from_secs(UNLINKED_LOG_S);
+        let is_due = |node: &NodeId| {
+            self.logged_at.get(node).is_none_or(|&logged_at| now >= logged_at + interval)
+        };
+        let due: Vec<NodeId> = out_of_reach.iter().copied().filter(is_due).collect();
+        self.logged_at.extend(due.iter().map(|&node| (node, now)));
+        due
+    }
+}
+
+/// Whether this node must step down, given the other serving nodes and those that it cannot call.
+fn must_step_down(me: NodeId, serving: &[NodeId], out_of_reach: &BTreeSet<NodeId>) -> bool {
+    let (there, mut here): (Vec<NodeId>, Vec<NodeId>) =
+        serving.iter().partition(|node| out_of_reach.contains(node));
+    here.push(me);
+    there.len() > here.len() || there.len() == here.len() && there.iter().min() < here.iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(ids: &[u64]) -> Vec<NodeId> {
+        ids.iter().copied().map(NodeId).collect()
+    }
+
+    fn steps_down(me: u64, serving: &[u64], out_of_reach: &[u64]) -> bool {
+        must_step_down(NodeId(me), &nodes(serving), &nodes(out_of_reach).into_iter().collect())
+    }
+
+    /// A name, this node, the other serving nodes, those out of reach, and whether this node steps
+    /// down.
+    type Case = (&'static str, u64, &'static [u64], &'static [u64], bool);
+
+    #[test]
+    fn a_node_that_reaches_too_few_others_steps_down() {
+        let cases: [Case; 9] = [
+            ("alone", 1, &[], &[], false),
+            ("all linked", 3, &[1, 2], &[], false),
+            ("none linked", 1, &[2, 3], &[2, 3], true),
+            ("most linked", 3, &[1, 2], &[1], false),
+            ("one of five linked", 1, &[2, 3, 4, 5], &[3, 4, 5], true),
+            ("half, with the least", 1, &[2], &[2], false),
+            ("half, without the least", 2, &[1], &[1], true),
+            ("half of four", 4, &[1, 2, 3], &[2, 3], false),
+            ("nodes that do not serve do not count", 2, &[3], &[1, 9, 8, 7], false),
+        ];
+        for (what, me, serving, out_of_reach, expected) in cases {
+            assert_eq!(steps_down(me, serving, out_of_reach), expected, "{what}");
+        }
+    }
+
+    #[test]
+    fn exactly_one_side_of_a_partition_keeps_serving() {
+        let all: Vec<u64> = (1..8).collect();
+        for parts in 0_u32..1 << all.len() {
+            let is_here = |node: u64| parts >> (node - 1) & 1 == 1;
+            let stays = |&&me: &&u64| {
+                let others: Vec<u64> = all.iter().copied().filter(|&node| node != me).collect();
+                let there: Vec<u64> =
+                    others.iter().copied().filter(|&node| is_here(node) != is_here(me)).collect();
+                !steps_down(me, &others, &there)
+            };
+            let staying: BTreeSet<bool> = all.iter().filter(stays).map(|&me| is_here(me)).collect();
+            assert_eq!(staying.len(), 1, "{parts:b}");
+        }
+    }
+
+    #[test]
+    fn a_missing_link_counts_after_a_while_and_is_logged_once_a_minute() {
+        let mut unlinked = UnlinkedPeers::new(Duration::from_secs(3));
+        let s = |seconds| Timestamp::default().after_ms(1000 * seconds);
+        let one: BTreeSet<NodeId> = [NodeId(1)].into();
+        let none = BTreeSet::new();
+        unlinked.update(&one, s(10));
+        assert_eq!(unlinked.out_of_reach(s(15)), none);
+        unlinked.update(&none, s(15));
+        unlinked.update(&one, s(16));
+        assert_eq!(unlinked.out_of_reach(s(21)), none, "it was linked in between");
+        assert_eq!(unlinked.out_of_reach(s(22)), one);
+        let logged: Vec<u64> =
+            (22..150).filter(|&at| !unlinked.take_unlogged(&one, s(at)).is_empty()).collect();
+        assert_eq!(logged, [22, 82, 142]);
+    }
+}

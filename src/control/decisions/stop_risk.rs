@@ -1,0 +1,86 @@
+//! The risk of data loss if a node stops now.
+
+use ringcached_calls::{OverviewCell, Peers};
+use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState, RingPhase, StopImpact};
+use ringcached_replication::{Repairs, SharedView, SlotSet};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The risk of data loss if a node stops now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StopRisk {
+    /// What happens to the node's slots.
+    pub impact: StopImpact,
+    /// The number of items on the node.
+    pub items: u64,
+    /// A ring change is under way.
+    pub owners_change: bool,
+}
+
+impl StopRisk {
+    /// Whether no slot loses its last copy.
+    #[must_use]
+    pub fn is_safe(&self) -> bool {
+        self.items == 0 || self.impact.is_covered() && !self.owners_change
+    }
+}
+
+/// Finds out what only this node has.
+#[derive(Clone, Debug)]
+pub struct RiskAssessor {
+    me: NodeId,
+    view: SharedView,
+    store: Arc<Store>,
+    overviews: Arc<OverviewCell>,
+    peers: Arc<Peers>,
+    repairs: Arc<Repairs>,
+}
+
+impl RiskAssessor {
+    pub(crate) fn new(
+        me: NodeId,
+        view: &SharedView,
+        store: &Arc<Store>,
+        overviews: &Arc<OverviewCell>,
+        peers: &Arc<Peers>,
+        repairs: &Arc<Repairs>,
+    ) -> Self {
+        Self {
+            me,
+            view: view.clone(),
+            store: Arc::clone(store),
+            overviews: Arc::clone(overviews),
+            peers: Arc::clone(peers),
+            repairs: Arc::clone(repairs),
+        }
+    }
+
+    /// Assesses the stop of this node.
+    pub fn stop_risk(&self) -> StopRisk {
+        let id = self.me;
+        let mut reader = self.view.reader();
+        let view = reader.view();
+        let items = self.store.stats().items;
+        let overview = self.overviews.last();
+        let stale: BTreeMap<NodeId, SlotSet> = self.repairs.stale.lacking();
+        let answers = |node: NodeId, member: &Member| {
+            let stays =
+                |info: &NodeInfo| !matches!(info.state, NodeState::Leaving | NodeState::Stopping);
+            member.liveness == Liveness::Alive
+                && member.current_info().is_some_and(stays)
+                && self.peers.is_linked(node)
+        };
+        let members = overview.members.iter();
+        let answering = members.filter(|&(node, member)| answers(node, member));
+        let answering: Vec<NodeId> = answering.map(|(node, _)| node).collect();
+        // The members are sorted by ID.
+        let has_all = |node: NodeId, slot: u32| {
+            answering.binary_search(&node).is_ok()
+                && !stale.get(&node).is_some_and(|slots| slots.contains(slot))
+        };
+        let owners_change = overview.phase.is_some_and(|phase| phase != RingPhase::Settled);
+        StopRisk { impact: StopImpact::of(view, id, has_all), items, owners_change }
+    }
+}

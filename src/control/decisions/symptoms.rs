@@ -1,0 +1,238 @@
+//! Finds out whether this node can do its work. What follows from that is for the
+//! [`FitnessJudge`](ringcached_cluster::FitnessJudge) to decide.
+//!
+//! Waits are counted in checks, not in seconds, so that a stall of the whole process is not mistaken
+//! for a hung thread or for blocked links.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::Peers;
+use ringcached_cluster::{Impairment, StarvationMeter};
+use ringcached_links::CALL_MS;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_telemetry::{HUNG_AFTER, Heartbeats, Threads};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The shortest time between two checks.
+const CHECK_MS: u64 = 100;
+
+/// A worker hangs if it has missed its heartbeats for this long, and still does some checks later.
+const WORKER_SILENCE: Duration = Duration::from_secs(2);
+const WORKER_CHECKS: u32 = 5;
+
+/// How often each neighbour is probed.
+const PROBE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The shortest wait for the answer to a probe, which leaves time for many retransmissions.
+const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
+
+/// With its headers, a probe fills the 1,200 bytes that QUIC needs every path to carry.
+const PROBE_PADDING: [u8; 1150] = [0; 1150];
+
+/// A node probes this many nodes on each side of its own ID. So its neighbours probe it too, and a
+/// black hole in either direction blocks the link.
+const NEIGHBOURS_PER_SIDE: usize = 2;
+
+/// What this node observes about itself.
+#[derive(Debug)]
+pub(crate) struct Symptoms {
+    heartbeats: Arc<Heartbeats>,
+    threads: Threads,
+    starvation: StarvationMeter,
+    next_check_at: Timestamp,
+    /// Checks in a row that found a silent thread.
+    silent_checks: u32,
+    probes: BTreeMap<NodeId, NeighbourProbe>,
+    /// The checks for which a probe may stay unanswered.
+    probe_checks_max: u64,
+}
+
+#[derive(Debug, Default)]
+struct NeighbourProbe {
+    call: Option<Answers>,
+    next_at: Timestamp,
+    /// Checks since the first probe that has no answer. They go on if the link ends, but a node
+    /// that was never linked has not been probed.
+    unanswered_checks: Option<u64>,
+}
+
+impl Symptoms {
+    pub(crate) fn new(
+        heartbeats: &Arc<Heartbeats>,
+        threads: Threads,
+        detection_time: Duration,
+    ) -> Self {
+        let probe_wait = (detection_time / 2).max(PROBE_WAIT_MIN);
+        Self {
+            heartbeats: Arc::clone(heartbeats),
+            threads,
+            starvation: StarvationMeter::default(),
+            next_check_at: Timestamp::default(),
+            silent_checks: 0,
+            probes: BTreeMap::new(),
+            probe_checks_max: probe_wait.as_millis() as u64 / CHECK_MS,
+        }
+    }
+
+    /// Notes a tick of the controller, and returns whether a check is due.
+    pub(crate) fn tick(&mut self, now: Timestamp) -> bool {
+        self.starvation.tick(now);
+        let is_due = now >= self.next_check_at;
+        if is_due {
+            self.next_check_at = now.after_ms(CHECK_MS);
+        }
+        is_due
+    }
+
+    /// Checks whether the threads of this node run.
+    pub(crate) fn check_threads(&mut self, now: Timestamp) -> Option<Impairment> {
+        let silence = |threads| self.heartbeats.longest_silence(threads, now);
+        let transfer = self.threads.transfer();
+        // The transfer thread has a low priority, and only nodes that catch up wait for it.
+        let is_silent = silence(0..self.threads.control()) >= WORKER_SILENCE
+            || silence(transfer..transfer + 1) >= HUNG_AFTER;
+        self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
+        if self.silent_checks >= WORKER_CHECKS {
+            self.heartbeats.note_stuck(Duration::from_millis(CALL_MS), now);
+            return Some(Impairment::HungThread);
+        }
+        self.starvation.is_starved().then_some(Impairment::Starved)
+    }
+
+    /// Probes some of the other serving nodes, which are sorted by ID. Returns whether none of them
+    /// answers. A single neighbour proves nothing, because the fault may be at its end.
+    pub(crate) fn are_links_blocked(
+        &mut self,
+        me: NodeId,
+        peers: &Peers,
+        serving: &[NodeId],
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let neighbours = neighbours(me, serving);
+        self.probes.retain(|node, _| neighbours.contains(node));
+        for node in neighbours {
+            self.probes.entry(node).or_default().check(peers, node, now, out);
+        }
+        let is_late =
+            |probe: &NeighbourProbe| probe.unanswered_checks > Some(self.probe_checks_max);
+        self.probes.len() > 1 && self.probes.values().all(is_late)
+    }
+
+    /// Gives the neighbours that have not answered their full time again.
+    pub(crate) fn restart_probes(&mut self) {
+        for probe in self.probes.values_mut() {
+            probe.unanswered_checks = probe.unanswered_checks.map(|_| 0);
+        }
+    }
+}
+
+impl NeighbourProbe {
+    fn check(&mut self, peers: &Peers, node: NodeId, now: Timestamp, out: &mut EffectQueue) {
+        let ended = self.call.take_if(|call| call.is_complete());
+        let is_answered = ended.is_some_and(|call| call.is_accepted());
+        self.unanswered_checks = self.unanswered_checks.filter(|_| !is_answered).map(|it| it + 1);
+        if self.call.is_none() && now >= self.next_at && peers.is_linked(node) {
+            self.call = Some(out.call(vec![node], ControlCall::PathProbe(&PROBE_PADDING), now));
+            self.next_at = now + PROBE_PERIOD;
+            self.unanswered_checks.get_or_insert(0);
+        }
+    }
+}
+
+/// The nodes whose IDs come just before and after `me`, if all IDs form a circle.
+fn neighbours(me: NodeId, others: &[NodeId]) -> Vec<NodeId> {
+    let mut circle = others.to_vec();
+    circle.rotate_left(others.partition_point(|&node| node < me));
+    if circle.len() > 2 * NEIGHBOURS_PER_SIDE {
+        circle.drain(NEIGHBOURS_PER_SIDE..others.len() - NEIGHBOURS_PER_SIDE);
+    }
+    circle
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_protocol::item::Failure;
+    use ringcached_replication::testing::{START_MS, parts_of};
+    use ringcached_replication::{ReplicationParts, Worker};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    /// A node on which one thread has stopped after its first heartbeat.
+    struct HungNode {
+        parts: Arc<ReplicationParts>,
+        clock_ms: Arc<AtomicU64>,
+        symptoms: Symptoms,
+    }
+
+    impl HungNode {
+        fn new(thread: impl Fn(&ReplicationParts) -> usize) -> Self {
+            let clock_ms = Arc::new(AtomicU64::new(START_MS));
+            let parts = parts_of(&[NodeId(1)], &clock_ms);
+            parts.telemetry.heartbeats.beat(thread(&parts), parts.clock.now());
+            Self {
+                symptoms: Symptoms::new(
+                    &parts.telemetry.heartbeats,
+                    parts.threads,
+                    Duration::from_secs(3),
+                ),
+                parts,
+                clock_ms,
+            }
+        }
+
+        /// Lets the control thread run for this long, and returns what it found last.
+        fn run(&mut self, ms: u64) -> Option<Impairment> {
+            let mut found = None;
+            for _ in 0..ms / CHECK_MS {
+                self.clock_ms.fetch_add(CHECK_MS, Ordering::Relaxed);
+                found = self.symptoms.check_threads(self.parts.clock.now());
+            }
+            found
+        }
+
+        fn refuses_writes(&self, worker: usize) -> bool {
+            let worker = Worker::new(&self.parts, worker);
+            let _batch = worker.begin_client_batch();
+            worker.write_refusal() == Some(Failure::Stalled)
+        }
+    }
+
+    #[test]
+    fn a_hung_transfer_thread_impairs_the_node() {
+        let mut node = HungNode::new(|parts| parts.threads.transfer());
+        assert_eq!(node.run(5900), None);
+        assert_eq!(node.run(600), Some(Impairment::HungThread));
+        assert!(!node.refuses_writes(0), "the worker has not hung");
+    }
+
+    #[test]
+    fn a_worker_refuses_the_writes_that_waited_for_it_past_their_deadline() {
+        let mut node = HungNode::new(|_| 0);
+        assert_eq!(node.run(4000), Some(Impairment::HungThread));
+        assert!(!node.refuses_writes(0));
+        node.run(2000);
+        node.parts.telemetry.heartbeats.beat(0, node.parts.clock.now());
+        assert!(node.refuses_writes(0));
+        assert_eq!(node.run(300), None);
+        assert!(!node.refuses_writes(0));
+    }
+
+    #[test]
+    fn neighbours_probe_each_other() {
+        for count in 1..9 {
+            let of = |me| {
+                let others: Vec<_> = (0..count).map(NodeId).filter(|&node| node != me).collect();
+                neighbours(me, &others)
+            };
+            for me in (0..count).map(NodeId) {
+                assert_eq!(of(me).len() as u64, (count - 1).min(4));
+                assert!(of(me).into_iter().all(|neighbour| of(neighbour).contains(&me)));
+            }
+        }
+    }
+}

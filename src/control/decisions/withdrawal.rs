@@ -1,0 +1,151 @@
+//! Takes this node out of its cluster while it cannot do its work, and brings it back.
+//!
+//! The node only announces its fitness. Gossip reports a node that has withdrawn as down, and gives
+//! it a new generation when it returns. So failover and catch-up are those of a node that stalled.
+
+use crate::decisions::symptoms::Symptoms;
+use crate::draining::{DrainHandle, HandOverScope};
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
+use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
+use crate::reconciler::Reconciler;
+use ringcached_calls::Peers;
+use ringcached_cluster::{
+    Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::SharedView;
+use ringcached_ring::{NodeId, RingError};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The shortest time between the news that a node is impaired and its withdrawal.
+const NOTICE_MIN: Duration = Duration::from_secs(1);
+
+/// What a node observes about itself, and what it concludes.
+pub(crate) struct Withdrawal {
+    view: SharedView,
+    drain: DrainHandle,
+    peers: Arc<Peers>,
+    min_nodes_for_writes: usize,
+    symptoms: Symptoms,
+    judge: FitnessJudge,
+}
+
+impl Withdrawal {
+    pub(crate) fn new(
+        view: &SharedView,
+        drain: &DrainHandle,
+        peers: &Arc<Peers>,
+        min_nodes_for_writes: usize,
+        symptoms: Symptoms,
+        detection_time: Duration,
+    ) -> Self {
+        let judge = FitnessJudge::new((detection_time / 3).max(NOTICE_MIN));
+        Self {
+            view: view.clone(),
+            drain: drain.clone(),
+            peers: Arc::clone(peers),
+            min_nodes_for_writes,
+            symptoms,
+            judge,
+        }
+    }
+
+    /// Whether the node has withdrawn, or is about to.
+    pub(crate) fn is_out(&self) -> bool {
+        self.judge.is_out()
+    }
+
+    /// Judges this node, and lets it withdraw or return. Call it at every tick.
+    pub(crate) fn check(
+        &mut self,
+        reconciler: &mut Reconciler,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let known = reconciler.known();
+        let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
+        if !self.symptoms.tick(now) || is_ending {
+            return Ok(());
+        }
+        let was_out = self.is_out();
+        let impairment = self.find_impairment(known, now, out);
+        // The cover takes a pass over all slots, and does not matter to a fit node.
+        let cover = if was_out || impairment.is_some() { self.cover(known) } else { Cover::Full };
+        let has_stepped_down = known.info().state == NodeState::Joining;
+        self.judge.check(FitnessInput { impairment, cover, has_stepped_down }, now);
+        self.announce_fitness(reconciler, out)?;
+        match (was_out, self.is_out()) {
+            (false, true) => reconciler.transition(LifecycleInput::StepDown, out),
+            (true, false) => reconciler.transition(LifecycleInput::Rejoin, out),
+            _ => Ok(()),
+        }
+    }
+
+    fn find_impairment(
+        &mut self,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Option<Impairment> {
+        let of_threads = self.symptoms.check_threads(now);
+        if self.is_out() {
+            // Others need not keep links to a node that is down, so only a return can test them.
+            self.symptoms.restart_probes();
+            return of_threads;
+        }
+        let serving = known.membership().serving_others();
+        let is_blocked =
+            self.symptoms.are_links_blocked(known.me(), &self.peers, &serving, now, out);
+        // If gossip fails too, this is a network partition, in which both sides keep serving.
+        let has_gossip = known.members().iter().all(|(_, it)| it.liveness != Liveness::Suspect);
+        of_threads.or((is_blocked && has_gossip).then_some(Impairment::BlockedLinks))
+    }
+
+    /// How well the cluster would do without this node.
+    fn cover(&self, known: &Knowledge) -> Cover {
+        let Some(rings) = known.rings() else { return Cover::Missing };
+        let nodes_min = self.min_nodes_for_writes.max(1);
+        let mut reader = self.view.reader();
+        let view = reader.view();
+        let is_covered_by = |nodes: &[NodeId]| {
+            nodes.len() >= nodes_min
+                && view.each_slot_has_another(known.me(), |it| nodes.binary_search(&it).is_ok())
+        };
+        let live = known.membership().live_others();
+        let hand_over = self.drain.requested_scope();
+        // Only a member can be drained.
+        if hand_over == Some(HandOverScope::Drain) || !is_covered_by(&live) {
+            return Cover::Missing;
+        }
+        let fit: Vec<NodeId> = live.into_iter().filter(|&node| serves_well(node, known)).collect();
+        let is_full =
+            hand_over.is_none() && 2 * fit.len() >= rings.old.len() && is_covered_by(&fit);
+        if is_full { Cover::Full } else { Cover::Weak }
+    }
+
+    fn announce_fitness(
+        &self,
+        reconciler: &mut Reconciler,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let fitness = self.judge.fitness();
+        if fitness == reconciler.known().info().fitness {
+            return Ok(());
+        }
+        // Newer gossip would replace the state that the node is announcing by calls.
+        if let Lifecycle::Announcing(..) = reconciler.known().lifecycle() {
+            reconciler.transition(LifecycleInput::StepDown, out)?;
+        }
+        out.push(ControlEffect::LogFitness(fitness));
+        reconciler.announce_fitness(fitness, out);
+        Ok(())
+    }
+}
+
+fn serves_well(node: NodeId, known: &Knowledge) -> bool {
+    let member = known.members().find(node).filter(|it| it.liveness == Liveness::Alive);
+    let info = member.and_then(|member| member.current_info());
+    info.is_some_and(|info| info.state == NodeState::Serving && info.fitness == Fitness::Fit)
+}

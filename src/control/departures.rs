@@ -1,0 +1,213 @@
+//! Remembers the nodes that went down, so that operators still see a dead node after gossip has
+//! forgotten it. Routing and ring changes never look at this.
+//!
+//! Each node records what it sees, and merges in the records that come with the reports of other
+//! nodes. Merging keeps the later generation, and within one generation the greater [`Fate`], so all
+//! nodes come to agree.
+
+use ringcached_cluster::NodeInfo;
+use ringcached_report::{Departure, Fate};
+use ringcached_ring::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum records. They are part of every report.
+const DEPARTURES_MAX: usize = 256;
+
+/// How long the record of a node that is no longer missed is kept, so that all nodes learn of it.
+const SETTLED_KEPT_MS: u64 = 3_600_000;
+
+/// The nodes that have gone. Times are those of the cluster's clock.
+#[derive(Debug, Default)]
+pub struct Departures {
+    records: BTreeMap<NodeId, Departure>,
+    /// New nodes that appeared while a dead one was missed. Each replaces one when it serves.
+    newcomers: BTreeSet<NodeId>,
+}
+
+impl Departures {
+    /// Records that a node has gone down.
+    pub(crate) fn note_down(&mut self, info: &NodeInfo, fate: Fate, now_ms: u64) {
+        self.newcomers.remove(&info.node);
+        self.insert(Departure {
+            node_id: info.node.0,
+            generation: info.generation,
+            fate,
+            since_ms: now_ms,
+            name: info.name.to_string(),
+            zone: info.zone.to_string(),
+            client: info.client.to_string(),
+        });
+    }
+
+    /// Notes that a node is up that was not a member a moment ago.
+    pub(crate) fn note_found(&mut self, node: NodeId) {
+        if self.records.remove(&node).is_none() && self.dead().next().is_some() {
+            self.newcomers.insert(node);
+        }
+    }
+
+    /// Notes that a member has come back.
+    pub(crate) fn note_returned(&mut self, node: NodeId) {
+        self.records.remove(&node);
+    }
+
+    /// Notes that a node serves. If it is new, it replaces the node that has been dead longest.
+    pub(crate) fn note_serving(&mut self, node: NodeId, now_ms: u64) {
+        let fate = Fate::ReplacedBy(node.0);
+        // Another node may have seen this first, and told this one.
+        if !self.newcomers.remove(&node) || self.records.values().any(|it| it.fate == fate) {
+            return;
+        }
+        let dead = self.records.values_mut().filter(|record| record.fate == Fate::Died);
+        if let Some(record) = dead.min_by_key(|record| record.since_ms) {
+            record.fate = fate;
+            record.since_ms = now_ms;
+        }
+    }
+
+    /// Stops missing the dead node with this name. Returns false if there is none.
+    pub fn dismiss(&mut self, name: &str, now_ms: u64) -> bool {
+        let mut records = self.records.values_mut();
+        let dead = records.find(|record| record.fate == Fate::Died && record.name == name);
+        let Some(record) = dead else { return false };
+        record.fate = Fate::Dismissed;
+        record.since_ms = now_ms;
+        true
+    }
+
+    /// Adds the records of another node, except those of nodes that this one knows to be up.
+    pub fn merge(&mut self, theirs: Vec<Departure>, is_up: impl Fn(NodeId) -> bool, now_ms: u64) {
+        for record in theirs {
+            if !is_outdated(&record, &is_up, now_ms) {
+                self.insert(record);
+            }
+        }
+    }
+
+    /// Drops the records of nodes that are up, and of those that have long stopped being missed.
+    pub fn prune(&mut self, is_up: impl Fn(NodeId) -> bool, now_ms: u64) {
+        self.records.retain(|_, record| !is_outdated(record, &is_up, now_ms));
+        self.newcomers.retain(|&node| is_up(node));
+    }
+
+    /// The nodes that died, and were neither replaced nor dismissed.
+    pub fn dead(&self) -> impl Iterator<Item = &Departure> {
+        self.records.values().filter(|record| record.fate == Fate::Died)
+    }
+
+    pub fn all(&self) -> Vec<Departure> {
+        self.records.values().cloned().collect()
+    }
+
+    fn insert(&mut self, new: Departure) {
+        let node = NodeId(new.node_id);
+        let is_news =
+            |known: &Departure| (known.generation, known.fate) < (new.generation, new.fate);
+        if self.records.get(&node).is_none_or(is_news) {
+            self.records.insert(node, new);
+        }
+        if self.records.len() > DEPARTURES_MAX {
+            let importance = |(_, it): &(&NodeId, &Departure)| (it.fate == Fate::Died, it.since_ms);
+            if let Some((&least, _)) = self.records.iter().min_by_key(importance) {
+                self.records.remove(&least);
+            }
+        }
+    }
+}
+
+fn is_outdated(record: &Departure, is_up: impl Fn(NodeId) -> bool, now_ms: u64) -> bool {
+    let is_old = now_ms.saturating_sub(record.since_ms) > SETTLED_KEPT_MS;
+    is_up(NodeId(record.node_id)) || record.fate != Fate::Died && is_old
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_replication::testing::info;
+
+    fn node(id: u64) -> NodeInfo {
+        NodeInfo { name: id.to_string().into(), ..info(NodeId(id)) }
+    }
+
+    /// The records of a node that saw these die, one after the other.
+    fn after_deaths(ids: &[u64]) -> Departures {
+        let mut departures = Departures::default();
+        for (now_ms, &id) in (0..).zip(ids) {
+            departures.note_down(&node(id), Fate::Died, now_ms);
+        }
+        departures
+    }
+
+    fn dead(departures: &Departures) -> Vec<u64> {
+        departures.dead().map(|record| record.node_id).collect()
+    }
+
+    fn start(departures: &mut Departures, id: u64) {
+        departures.note_found(NodeId(id));
+        departures.note_serving(NodeId(id), 10);
+    }
+
+    #[test]
+    fn a_dead_node_is_missed_until_it_returns() {
+        let mut departures = after_deaths(&[1, 2]);
+        departures.prune(|_| false, 100 * SETTLED_KEPT_MS);
+        start(&mut departures, 2);
+        assert_eq!(dead(&departures), [1], "a node that returns replaces no other");
+    }
+
+    #[test]
+    fn each_new_node_replaces_the_one_that_died_first() {
+        let mut departures = after_deaths(&[2, 1]);
+        departures.note_found(NodeId(7));
+        assert_eq!(dead(&departures), [1, 2], "it does not serve yet");
+        (0..2).for_each(|_| departures.note_serving(NodeId(7), 10));
+        assert_eq!(dead(&departures), [1]);
+    }
+
+    #[test]
+    fn a_restart_replaces_nobody() {
+        let mut departures = after_deaths(&[1]);
+        departures.note_down(&node(2), Fate::Stopped, 5);
+        start(&mut departures, 2);
+        assert_eq!(dead(&departures), [1]);
+    }
+
+    #[test]
+    fn a_replacement_that_another_node_saw_first_counts_once() {
+        let mut first = after_deaths(&[1, 2]);
+        let mut second = after_deaths(&[1, 2]);
+        start(&mut first, 7);
+        second.merge(first.all(), |_| false, 10);
+        start(&mut second, 7);
+        assert_eq!(dead(&second), [2]);
+    }
+
+    #[test]
+    fn a_dismissal_spreads_but_does_not_hide_a_later_death() {
+        let mut asked = after_deaths(&[1]);
+        let mut other = after_deaths(&[1]);
+        assert!(!asked.dismiss("2", 10) && asked.dismiss("1", 10));
+        asked.merge(other.all(), |_| false, 10);
+        other.merge(asked.all(), |_| false, 10);
+        assert_eq!((dead(&asked), dead(&other)), (vec![], vec![]));
+        other.note_down(&NodeInfo { generation: 2, ..node(1) }, Fate::Died, 20);
+        other.merge(asked.all(), |_| false, 20);
+        assert_eq!(dead(&other), [1]);
+        asked.prune(|_| false, 11 + SETTLED_KEPT_MS);
+        assert_eq!(asked.all(), []);
+    }
+
+    #[test]
+    fn a_node_that_is_up_is_not_missed_on_hearsay() {
+        let mut departures = Departures::default();
+        departures.merge(after_deaths(&[1, 2]).all(), |node| node == NodeId(1), 10);
+        assert_eq!(dead(&departures), [2]);
+    }
+
+    #[test]
+    fn dead_nodes_are_the_last_to_be_crowded_out() {
+        let mut departures = after_deaths(&[0]);
+        (1..1000).for_each(|id| departures.note_down(&node(id), Fate::Stopped, id));
+        assert_eq!((departures.all().len(), dead(&departures)), (DEPARTURES_MAX, vec![0]));
+    }
+}

@@ -1,0 +1,149 @@
+//! The handover before a node stops or leaves for good: other threads request it here, and the
+//! controller reports the result.
+
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// The progress of the handover.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum DrainState {
+    #[default]
+    NotRequested,
+    /// There is no other node that could take over the slots.
+    Alone,
+    Requested(HandOverScope),
+    Done(DrainOutcome),
+}
+
+impl DrainState {
+    fn is_requested(self) -> bool {
+        !matches!(self, Self::NotRequested | Self::Alone)
+    }
+}
+
+/// What a node hands over before it stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+pub enum HandOverScope {
+    /// For a restart: only data that no other live node has. The node keeps its keys for the grace
+    /// period.
+    Stop,
+    /// For good: all keys. The node leaves the cluster.
+    Drain,
+}
+
+/// The result of a handover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DrainOutcome {
+    /// Other nodes own all slots that this node owned.
+    HandedOver,
+    /// Other nodes have copies of all items. This node keeps its slots.
+    Covered,
+    /// There is no other node that could take over.
+    Alone,
+    /// There is no other node, and this one has no items.
+    Empty,
+    /// The node stops before other nodes own all of its slots.
+    Incomplete,
+}
+
+/// Requests a handover from any thread, and waits for its result.
+#[derive(Clone, Debug)]
+pub struct DrainHandle(watch::Sender<DrainState>);
+
+impl Default for DrainHandle {
+    fn default() -> Self {
+        Self(watch::Sender::new(DrainState::NotRequested))
+    }
+}
+
+impl DrainHandle {
+    /// Requests a handover, and returns at once.
+    pub fn begin(&self, scope: HandOverScope) {
+        self.0.send_if_modified(|state| {
+            let next = match *state {
+                DrainState::NotRequested => DrainState::Requested(scope),
+                DrainState::Requested(before) if before < scope => DrainState::Requested(scope),
+                DrainState::Alone => DrainState::Done(DrainOutcome::Alone),
+                DrainState::Requested(_) | DrainState::Done(_) => return false,
+            };
+            *state = next;
+            true
+        });
+    }
+
+    /// Notes that this is the only node. A handover then ends at once with [`DrainOutcome::Alone`].
+    pub fn set_alone(&self) {
+        self.swap(DrainState::NotRequested, DrainState::Alone);
+    }
+
+    /// Notes that other nodes may join from now on.
+    pub fn set_joined(&self) {
+        self.swap(DrainState::Alone, DrainState::NotRequested);
+    }
+
+    /// Waits until the handover has ended, at most for `limit`.
+    pub async fn wait_for_outcome(&self, limit: Duration) -> Option<DrainOutcome> {
+        let mut state = self.0.subscribe();
+        let done = state.wait_for(|state| matches!(state, DrainState::Done(_)));
+        match *timeout(limit, done).await.ok()?.ok()? {
+            DrainState::Done(outcome) => Some(outcome),
+            DrainState::NotRequested | DrainState::Alone | DrainState::Requested(_) => None,
+        }
+    }
+
+    /// Waits until a handover is requested.
+    pub async fn wait_for_request(&self) {
+        // This handle is a sender itself, so the channel never closes.
+        let _ = self.0.subscribe().wait_for(|state| state.is_requested()).await;
+    }
+
+    /// The result of the handover, if it has ended.
+    #[must_use]
+    pub fn outcome(&self) -> Option<DrainOutcome> {
+        match *self.0.borrow() {
+            DrainState::Done(outcome) => Some(outcome),
+            DrainState::NotRequested | DrainState::Alone | DrainState::Requested(_) => None,
+        }
+    }
+
+    /// Ends the handover, although some slots may have no other owner yet.
+    pub fn give_up(&self) {
+        self.end(DrainOutcome::Incomplete);
+    }
+
+    /// Whether a handover was requested.
+    #[must_use]
+    pub fn is_requested(&self) -> bool {
+        self.0.borrow().is_requested()
+    }
+
+    /// The scope of the requested handover; `None` once it has ended.
+    pub fn requested_scope(&self) -> Option<HandOverScope> {
+        match *self.0.borrow() {
+            DrainState::Requested(scope) => Some(scope),
+            DrainState::NotRequested | DrainState::Alone | DrainState::Done(_) => None,
+        }
+    }
+
+    pub fn end(&self, outcome: DrainOutcome) {
+        self.0.send_if_modified(|state| {
+            let ends = matches!(state, DrainState::Requested(_));
+            if ends {
+                *state = DrainState::Done(outcome);
+            }
+            ends
+        });
+    }
+
+    fn swap(&self, from: DrainState, to: DrainState) {
+        self.0.send_if_modified(|state| {
+            let is_match = *state == from;
+            if is_match {
+                *state = to;
+            }
+            is_match
+        });
+    }
+}

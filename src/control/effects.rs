@@ -1,0 +1,103 @@
+//! What the controller's decisions ask for: actions for its caller, and messages for other nodes.
+//! Both are plain values, and nothing in here carries them out.
+
+use crate::decisions::coordinator::PhaseWait;
+use crate::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
+use ringcached_cluster::{
+    ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
+};
+use ringcached_links::Link;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_store::DropReason;
+use ringcached_wire::NodeGeneration;
+use ringcached_wire::gossip::Identity;
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// An action that the controller's caller has to carry out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ControlEffect {
+    /// Keep a link to this node.
+    Link {
+        /// The node.
+        node: NodeId,
+        /// The address of its QUIC endpoint.
+        address: SocketAddr,
+        /// The node's generation. Links to an older one are useless.
+        generation: u64,
+    },
+    /// Drop all links to a node that was forgotten.
+    Forget(NodeId),
+    /// Gossip this node info to the cluster.
+    GossipInfo(NodeInfo),
+    /// Tell gossip that this generation of a node is down.
+    DeclareDown(NodeGeneration),
+    /// Show this partition claim to nodes that consider this one down.
+    Claim(PartitionClaim),
+    /// Send a gossip announce to this lost node, which may have restarted and know no other node.
+    Greet(Identity),
+    /// Log a membership change, with the node's name.
+    LogMember(MemberChange, Box<str>),
+    /// Log the phase and the ring epoch that this node now applies.
+    LogRingPhase(RingPhase, u64),
+    /// Log the cluster's settings, which are new to this node.
+    LogSettings(ClusterSettings),
+    /// Log why the transfer plan of the ring with this epoch was refused.
+    LogRefusedPlan(u64, PlanFlaw),
+    /// Log that a phase of a ring change waits too long, and for which nodes.
+    LogPhaseWait(PhaseWait),
+    /// Log whether writes are accepted, and how many serving nodes are visible.
+    LogWritesAccepted(bool, usize),
+    /// Log which percentage of the keys has no live copy any more.
+    LogLostKeys(usize),
+    /// Log the items that this node has dropped after an outage.
+    LogDropped(u64, DropReason),
+    /// Log that gossip reaches another node but calls do not.
+    LogUnlinked(NodeId),
+    /// Log that this node stepped down because it cannot call most of the serving nodes.
+    LogSteppedDown,
+    /// Log that the fitness of this node has changed.
+    LogFitness(Fitness),
+    /// Log by how many milliseconds this machine's clock is ahead of most others, or that it agrees
+    /// again.
+    LogClock(Option<i64>),
+}
+
+/// The effects and the messages that have been decided on, each in the order of the decisions.
+#[derive(Debug, Default)]
+pub(crate) struct EffectQueue {
+    effects: VecDeque<ControlEffect>,
+    transmits: VecDeque<Transmit>,
+}
+
+impl EffectQueue {
+    pub(crate) fn push(&mut self, effect: ControlEffect) {
+        self.effects.push_back(effect);
+    }
+
+    /// Queues a message for this very link, because call numbers mean nothing on any other.
+    pub(crate) fn reply(&mut self, link: &Arc<Link>, reply: ControlReply) {
+        self.transmits.push_back(Transmit::reply(link, reply));
+    }
+
+    /// Queues a call to each of these nodes. Its deadline counts from `now`.
+    pub(crate) fn call(&mut self, to: Vec<NodeId>, call: ControlCall, now: Timestamp) -> Answers {
+        let (transmit, answers) = Transmit::call(to, call, now);
+        self.transmits.push_back(transmit);
+        answers
+    }
+
+    pub(crate) fn tell(&mut self, to: Vec<NodeId>, notice: ControlNotice) {
+        self.transmits.push_back(Transmit::notice(to, notice));
+    }
+
+    pub(crate) fn pop_effect(&mut self) -> Option<ControlEffect> {
+        self.effects.pop_front()
+    }
+
+    pub(crate) fn pop_transmit(&mut self) -> Option<Transmit> {
+        self.transmits.pop_front()
+    }
+}

@@ -1,0 +1,401 @@
+//! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
+//! carries their reports and doubts to where they belong. `docs/epochs.md` has the rules.
+
+pub(crate) mod attendance;
+pub(crate) mod journaling;
+pub(crate) mod minority;
+
+use crate::effects::EffectQueue;
+use crate::knowledge::Knowledge;
+use crate::knowledge::lifecycle::Lifecycle;
+use crate::reconciler::purging::Purging;
+use crate::transmit::ControlNotice;
+use attendance::Attendance;
+use journaling::Journaling;
+use minority::{Census, MinorityBudget};
+use ringcached_calls::Peers;
+use ringcached_cluster::epochs::{
+    EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, RunId, SlotList,
+};
+use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_replication::{
+    Authority, JournalQueue, MissedWrites, Readers, Repairs, SharedView, SlotSet, Trust,
+    WorkInFlight,
+};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use std::fmt;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The records may take this part of the store's memory on top of it, within these limits. A journal
+/// needs four bytes for each key.
+const LOG_PART: u64 = 64;
+const LOG_BYTES_MIN: u64 = 4 << 20;
+const LOG_BYTES_MAX: u64 = 64 << 20;
+
+/// How often absences and old records are looked at.
+const REVIEW_MS: u64 = 1000;
+
+/// The pause between two epochs that are opened only because the keeper has failed.
+const RETRY_MS: u64 = 100;
+
+/// Records in which slots this node writes, and without whom.
+pub(crate) struct EpochRecorder {
+    parts: RecorderParts,
+    epochs: Epochs,
+    attendance: Attendance,
+    journaling: Journaling,
+    minority: MinorityBudget,
+    /// The journaled and the other slots of the last terms, with their encodings.
+    slot_lists: [(SlotSet, SlotList); 2],
+    /// Whether the terms of the open epoch may no longer hold.
+    has_changed: bool,
+    /// Whether the node has stopped executing since the epoch was opened.
+    has_stopped: bool,
+    /// Whether this side refuses writes and has none left to journal. Its epochs then claim no slots of
+    /// absent nodes, who would lose them if the journal were lost.
+    is_read_only: bool,
+    refills: u64,
+    opened_at: Timestamp,
+    advanced_at: Timestamp,
+    reviewed_at: Timestamp,
+    /// After a stall this long, the others may have gone on without this node.
+    sleep_after: Duration,
+}
+
+/// What the recorder reads and changes outside the controller.
+pub(crate) struct RecorderParts {
+    pub(crate) store: Arc<Store>,
+    pub(crate) view: SharedView,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) authority: Arc<Authority>,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) work: WorkInFlight,
+    pub(crate) journal: Arc<JournalQueue>,
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) readers: Arc<Readers>,
+    pub(crate) repairs: Arc<Repairs>,
+    pub(crate) min_nodes_for_writes: usize,
+}
+
+impl EpochRecorder {
+    pub(crate) fn new(
+        parts: RecorderParts,
+        saved: Option<EpochReport>,
+        info: &NodeInfo,
+        detection_time: Duration,
+        now: Timestamp,
+    ) -> Self {
+        let mut epochs =
+            Epochs::new(RunId { node: info.node, started: info.generation }, detection_time);
+        if let Some(saved) = saved {
+            epochs.restore(saved, now);
+        }
+        parts.repairs.set_last_own_version(parts.store.last_version());
+        if parts.journal.end_unattended() {
+            let unjournaled = SlotList::of_ascending(0..parts.store.slots());
+            epochs.open(EpochTerms { unjournaled, ..EpochTerms::default() }, now);
+            epochs.write_off();
+        }
+        Self {
+            parts,
+            epochs,
+            attendance: Attendance::new(now),
+            journaling: Journaling::default(),
+            minority: MinorityBudget::default(),
+            slot_lists: Default::default(),
+            has_changed: true,
+            has_stopped: false,
+            is_read_only: false,
+            refills: 0,
+            opened_at: now,
+            advanced_at: now,
+            reviewed_at: now,
+            sleep_after: detection_time * 3 / 4,
+        }
+    }
+
+    pub(crate) fn epochs(&self) -> &Epochs {
+        &self.epochs
+    }
+
+    pub(crate) fn epochs_mut(&mut self) -> &mut Epochs {
+        &mut self.epochs
+    }
+
+    /// Whether this node may begin to execute for the slots that it keeps.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.epochs.is_informed()
+            && self.epochs.is_active()
+            && !self.has_changed
+            && self.epochs.are_refills_heard()
+            && !self.parts.trust.has_turned_away(|node| self.attendance.is_present(node))
+    }
+
+    /// How many nodes have to serve for this one to take writes, as of the last advance.
+    pub(crate) fn write_quorum(&self) -> usize {
+        let for_journals = self.minority.write_quorum(
+            self.epochs.recorded_bytes(),
+            self.log_bytes(),
+            self.advanced_at,
+        );
+        for_journals.max(self.parts.min_nodes_for_writes)
+    }
+
+    /// How often this node has asked to be synced again.
+    pub(crate) fn refills(&self) -> u64 {
+        self.refills
+    }
+
+    /// Whether all live nodes have the journals of all writes so far.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.epochs.own_epoch().is_none() && self.epochs.has_told_all()
+    }
+
+    /// Call it when this node stops executing. It may be about to follow another ring.
+    pub(crate) fn stop(&mut self) {
+        self.parts.repairs.set_last_own_version(self.parts.store.last_version());
+        self.has_stopped = true;
+        self.has_changed = true;
+    }
+
+    /// Call it when a node has a new generation.
+    pub(crate) fn dismiss(&mut self, node: NodeId, known: &Knowledge) {
+        self.attendance.dismiss(
+            |other| other == node,
+            &self.parts.view.load(),
+            known,
+            self.parts.clock.now(),
+        );
+        self.has_changed = true;
+    }
+
+    /// Call it before a view is published, so that no write by that view escapes the journal.
+    pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
+        let is_gone = |node| !gets_writes(node, view, known);
+        self.attendance.dismiss(is_gone, &self.parts.view.load(), known, self.parts.clock.now());
+        if known.lifecycle().executes() {
+            self.parts.journal.slots().add_all(&self.attendance.slots_of_absent(
+                view,
+                &self.epochs,
+                known,
+            ));
+        }
+        self.has_changed = true;
+    }
+
+    /// Whether [`EpochRecorder::advance`] should not wait for the next tick.
+    pub(crate) fn is_due(&self) -> bool {
+        self.has_changed
+            || self.epochs.has_input()
+            || !self.journaling.is_idle()
+            || self.parts.journal.is_awaited()
+    }
+
+    /// Call it at every tick, and whenever it is due.
+    pub(crate) fn advance(
+        &mut self,
+        known: &Knowledge,
+        purging: &mut Purging,
+        out: &mut EffectQueue,
+    ) {
+        let now = self.parts.clock.now();
+        if now >= mem::replace(&mut self.advanced_at, now) + self.sleep_after {
+            self.epochs.fall_asleep(now);
+        }
+        let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
+        self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
+        let view = Arc::clone(&self.parts.view.load());
+        self.update_contacts(known);
+        self.apply_doubts(known, purging, now);
+        if self.update_own_epoch(&view, purging.kept_slots(), known, now, out) {
+            self.update_contacts(known);
+            self.apply_doubts(known, purging, now);
+        }
+        self.journaling.release(&self.epochs, &self.parts.readers, now);
+
+        let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
+        let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();
+        for (node, report) in
+            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now)
+        {
+            out.tell(vec![node], ControlNotice::Epochs(ringcached_wire::encode_epochs(&report)));
+        }
+        self.parts.trust.set_own_sequence(self.epochs.sequence());
+    }
+
+    fn update_contacts(&mut self, known: &Knowledge) {
+        let membership = known.membership();
+        let facts = |&NodeInfo { node, generation, .. }: &NodeInfo| {
+            let executes = membership.can_execute(node);
+            let is_in_reach =
+                known.is_linked(node) || executes && !self.parts.peers.is_unreachable(node);
+            let is_awaited =
+                is_in_reach && !has_withdrawn(known) && !membership.has_shut_down(node);
+            (
+                node,
+                PeerFacts {
+                    generation,
+                    is_awaited,
+                    executes,
+                    is_present: self.attendance.is_present(node),
+                },
+            )
+        };
+        self.epochs.set_contacts(&membership.live_infos().map(facts).collect::<Vec<_>>());
+    }
+
+    fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
+        let trust = &self.parts.trust;
+        let doubts = self.epochs.advance(now);
+        trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
+        let turned_away = trust.take_turned_away();
+        let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
+
+        if has_dropped || !turned_away.is_empty() {
+            self.refills += 1;
+            self.epochs.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
+        }
+        if !doubts.is_empty() {
+            // An absent node may have gained slots.
+            self.has_changed = true;
+        }
+    }
+
+    /// Journals the new writes, in an epoch whose terms hold. Returns whether anything else has changed.
+    fn update_own_epoch(
+        &mut self,
+        view: &ClusterView,
+        kept: &SlotSet,
+        known: &Knowledge,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let mut newcomers = known.membership().live_others();
+        newcomers.retain(|&node| {
+            !self.attendance.is_present(node)
+                && known.is_linked(node)
+                && gets_writes(node, view, known)
+        });
+        // In this order: the writes that the admitted nodes have missed are in the queue by now.
+        self.has_changed |=
+            self.attendance.admit(&newcomers, &self.epochs, known, &self.parts.work);
+        let MissedWrites { keys, flushed_prefixes, missed_by, calls } = self.parts.journal.take();
+        self.journaling.add_flushes(flushed_prefixes);
+        self.journaling.add(&keys, calls, now);
+        self.journaling.enter(&mut self.epochs, now, out);
+        let has_stopped = mem::take(&mut self.has_stopped);
+        let is_gone = |node| {
+            has_stopped
+                || missed_by.contains(&node)
+                || self.parts.peers.is_unreachable(node) && !known.is_linked(node)
+        };
+        if has_stopped || self.attendance.is_any_present(is_gone) {
+            self.attendance.dismiss(is_gone, view, known, now);
+            self.has_changed = true;
+        }
+        let is_read_only = self.parts.authority.lacks_write_quorum()
+            && known.lifecycle().executes()
+            && self.journaling.is_idle()
+            && known.membership().live_infos().all(|info| self.attendance.is_present(info.node));
+        self.has_changed |= mem::replace(&mut self.is_read_only, is_read_only) != is_read_only;
+        self.review(known, now);
+
+        let own = self.epochs.own_epoch();
+        let may_open = || {
+            self.epochs.is_informed()
+                && newcomers.iter().all(|&node| self.attendance.is_present(node))
+        };
+        let is_joining = known.lifecycle().join().is_some() && known.is_on_ring(known.me());
+        let is_needed = known.lifecycle().executes()
+            || !self.journaling.is_idle()
+            || is_joining && !has_stopped && (own.is_some() || may_open());
+        let has_failed = self.journaling.needs_new_epoch()
+            && now >= self.opened_at.after_ms(RETRY_MS)
+            && self.epochs.next_keeper().is_none_or(|keeper| known.is_linked(keeper.node));
+        let has_other_keeper = own.is_some_and(|own| {
+            !own.terms.journaled.is_empty() && own.terms.keeper != self.epochs.next_keeper()
+        });
+        if !(mem::take(&mut self.has_changed)
+            || has_failed
+            || has_other_keeper
+            || is_needed != own.is_some())
+        {
+            return false;
+        }
+        let terms = is_needed.then(|| self.terms(view, kept, known));
+        if has_failed || terms.as_ref() != self.epochs.own_epoch().map(|own| &own.terms) {
+            self.replace_epoch(terms, now, out);
+        }
+        true
+    }
+
+    fn terms(&mut self, view: &ClusterView, kept: &SlotSet, known: &Knowledge) -> EpochTerms {
+        let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
+        self.parts.journal.slots().replace(&of_absent);
+        let unjournaled = kept.without(&of_absent);
+        let journaled =
+            if self.is_read_only { SlotSet::default() } else { kept.without(&unjournaled) };
+        for (slots, (listed, list)) in
+            [journaled, unjournaled].into_iter().zip(&mut self.slot_lists)
+        {
+            if slots != *listed {
+                *list = SlotList::of_ascending(slots.iter());
+                *listed = slots;
+            }
+        }
+        let [journaled, unjournaled] = self.slot_lists.each_ref().map(|(_, list)| list.clone());
+        let keeper = self.epochs.next_keeper().filter(|_| !journaled.is_empty());
+        EpochTerms { present: self.attendance.present(), keeper, journaled, unjournaled }
+    }
+
+    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
+        if self.parts.store.last_version() == Version::ZERO {
+            self.epochs.close_unused();
+        }
+        let Some(terms) = terms else { return self.epochs.close() };
+        self.epochs.open(terms, self.parts.store.version_time(self.parts.clock.now()));
+        self.opened_at = now;
+        self.journaling.start_over();
+        self.journaling.enter(&mut self.epochs, now, out);
+    }
+
+    fn log_bytes(&self) -> u64 {
+        (self.parts.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+    }
+
+    fn review(&mut self, known: &Knowledge, now: Timestamp) {
+        if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
+            self.reviewed_at = now;
+            self.parts.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
+            self.has_changed |= self.attendance.review(&self.epochs, known, now);
+            self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
+            let bytes = self.log_bytes() as usize;
+            self.epochs
+                .trim(if self.attendance.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
+        }
+    }
+}
+
+impl fmt::Debug for EpochRecorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EpochRecorder")
+            .field("is_informed", &self.epochs.is_informed())
+            .field("is_active", &self.epochs.is_active())
+            .field("present", &self.attendance.present())
+            .field("trust", &self.epochs.trust().collect::<Vec<_>>())
+            .finish_non_exhaustive()
+    }
+}
+
+fn has_withdrawn(known: &Knowledge) -> bool {
+    matches!(known.info().fitness, Fitness::Withdrawn(_))
+}
+
+fn gets_writes(node: NodeId, view: &ClusterView, known: &Knowledge) -> bool {
+    known.is_on_ring(node) && view.roster().is_available(node)
+}

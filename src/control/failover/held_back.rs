@@ -1,0 +1,150 @@
+//! Takes over the slots of a primary that has failed.
+//!
+//! Every live owner has every acknowledged write, so the next primary needs no data. It only has to
+//! wait until the leases of the failed node have ended, because that node may still be alive.
+
+use ringcached_replication::{Authority, Router};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use std::collections::BTreeSet;
+use std::mem;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Holds back the slots that this node takes over. Belongs to the control thread.
+pub(crate) struct Failover {
+    router: Rc<Router>,
+    authority: Arc<Authority>,
+    store: Arc<Store>,
+    clock: Arc<Clock>,
+    failovers: Arc<FailoverCounters>,
+    held_back_since: Option<Duration>,
+    /// The last writes of a failed primary may have reached only some of the remaining copies.
+    may_copies_differ: bool,
+}
+
+impl Failover {
+    pub(crate) fn new(
+        router: &Rc<Router>,
+        authority: &Arc<Authority>,
+        store: &Arc<Store>,
+        clock: &Arc<Clock>,
+        failovers: &Arc<FailoverCounters>,
+    ) -> Self {
+        Self {
+            router: Rc::clone(router),
+            authority: Arc::clone(authority),
+            store: Arc::clone(store),
+            clock: Arc::clone(clock),
+            failovers: Arc::clone(failovers),
+            held_back_since: None,
+            may_copies_differ: false,
+        }
+    }
+
+    /// Holds back the slots of nodes that have failed, restarted or stepped down. Call it before the
+    /// view changes.
+    pub(crate) fn peers_stopped_executing(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
+        let failed: BTreeSet<NodeId> =
+            nodes.into_iter().filter(|&node| self.router.executes(node)).collect();
+        if !failed.is_empty() {
+            self.may_copies_differ |= self.router.has_several_replicas();
+            self.hold_back(&self.router.slots_taken_over(&failed));
+        }
+    }
+
+    /// Holds back slots that this node takes over from nodes which may still execute.
+    pub(crate) fn hold_back(&mut self, slots: &[u32]) {
+        if !slots.is_empty() {
+            self.authority.hold_back(slots.iter().copied());
+            self.held_back_since.get_or_insert(self.clock.elapsed());
+        }
+    }
+
+    /// Serves the slots that were held back.
+    pub(crate) fn release_slots(&mut self) {
+        let Some(since) = self.held_back_since.take() else { return };
+        // Another owner may have a last, unacknowledged write of the failed primary. It must not win
+        // over the writes that this node is about to acknowledge.
+        self.store.advance_versions();
+        self.authority.release_held_back();
+        let waited = self.clock.elapsed().saturating_sub(since);
+        self.failovers.count(waited);
+    }
+
+    /// Whether the copies should be compared, because a primary has failed since the last call.
+    pub(crate) fn take_need_for_check(&mut self) -> bool {
+        mem::take(&mut self.may_copies_differ)
+    }
+
+    /// Whether no slot is held back.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.held_back_since.is_none()
+    }
+}
+
+/// The failovers in which this node took over slots. Only the control thread counts them.
+#[derive(Debug, Default)]
+pub struct FailoverCounters {
+    failovers: AtomicU64,
+    last_wait_us: AtomicU64,
+}
+
+impl FailoverCounters {
+    /// Counts a failover whose slots had to wait for this long.
+    pub fn count(&self, waited: Duration) {
+        self.failovers.fetch_add(1, Ordering::Relaxed);
+        self.last_wait_us.store(waited.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// The number of failovers, and how long the slots of the last one had to wait.
+    pub fn counts(&self) -> (u64, Duration) {
+        let last_wait_us = self.last_wait_us.load(Ordering::Relaxed);
+        (self.failovers.load(Ordering::Relaxed), Duration::from_micros(last_wait_us))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_replication::Worker;
+    use ringcached_replication::testing::{START_MS, clock_at, parts_with_clock};
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    const ME: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+
+    #[test]
+    fn a_failover_lasts_until_its_slots_are_served() {
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+
+        let ticks = Arc::clone(&clock_ms);
+        let elapsed = move || Duration::from_millis(ticks.load(Ordering::Relaxed) - START_MS);
+        let parts = parts_with_clock(&[ME, OTHER], clock_at(&clock_ms).with_elapsed(elapsed));
+        let failovers = Arc::default();
+        let mut failover = Failover::new(
+            Worker::new(&parts, 0).router(),
+            &parts.authority,
+            &parts.store,
+            &parts.clock,
+            &failovers,
+        );
+        failover.release_slots();
+        assert_eq!(failovers.counts().0, 0, "no node has failed");
+        failover.peers_stopped_executing([OTHER]);
+        let slots = parts.authority.held_back().len();
+        assert!(slots > 0 && slots < parts.store.slots(), "{slots} slots had the other primary");
+        clock_ms.fetch_add(120, Ordering::Relaxed);
+        let last_version = parts.store.last_version();
+        failover.release_slots();
+        assert!(failover.is_idle());
+        assert!(!failover.take_need_for_check(), "the only other copy is gone");
+        assert_eq!(parts.authority.held_back().len(), 0);
+        assert_eq!(failovers.counts(), (1, Duration::from_millis(120)));
+        assert!(parts.store.last_version().unix_ms() > last_version.unix_ms());
+    }
+}

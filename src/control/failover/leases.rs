@@ -1,0 +1,371 @@
+//! Primary leases: a node that grants a lease to a peer does not take over the peer's slots until
+//! the lease has ended, even if gossip reports the peer as down.
+//!
+//! A primary with leases from all other owners of a key may answer for the key alone. No other node
+//! executes for the key yet, even if this node is already considered down and does not know it. The
+//! primary renews its leases long before they end. If a live owner grants no lease, the primary
+//! stops serving the slots that both of them own. It resumes a term and a quarter later if it sees
+//! the majority, because then only the link between the two is broken.
+//!
+//! A lease lasts as long as it takes to detect a failure. When another owner fails, the primary
+//! learns of it before the lease ends, and goes on alone. When the primary fails, the next primary
+//! learns of it shortly before it may take over, or within that quarter.
+//!
+//! A lease may also cover [reads](super::read_leases). This module asks for that, and keeps the
+//! holder's side of the bargain.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::CallOutcome;
+use ringcached_cluster::ReadFrom;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Authority, LATE_DETECTION, Mirrors};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Clock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A lease is renewed after this fraction of its term.
+const RENEWALS: u32 = 8;
+
+/// The delay before a failed lease request is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The longest lease that a node grants, whatever its peer asks for.
+const TERM_MAX: Duration = Duration::from_secs(60);
+
+/// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
+pub(crate) struct PrimaryLeases {
+    authority: Arc<Authority>,
+    mirrors: Arc<Mirrors>,
+    clock: Arc<Clock>,
+    read_from: ReadFrom,
+    term: Duration,
+    wants_reads: bool,
+    /// The last lease granted to each node.
+    granted: BTreeMap<NodeId, GrantedLease>,
+    requested: BTreeMap<NodeId, RequestedLease>,
+    /// Nodes that are down, and the time before which this node must not take over their slots.
+    blocked: BTreeMap<NodeId, Timestamp>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct GrantedLease {
+    until: Timestamp,
+    /// Until this time, a holder that got the lease has at least a term of its pause left.
+    late_until: Timestamp,
+}
+
+/// The last lease request to one node.
+struct RequestedLease {
+    at: Timestamp,
+    next: Timestamp,
+    /// Whether the answer may cover reads. It may not once they have been given up.
+    wants_reads: bool,
+    /// None once the answer has been taken.
+    answers: Option<Answers>,
+}
+
+impl PrimaryLeases {
+    /// `term` is the time within which a failed node is normally detected.
+    pub(crate) fn new(
+        authority: &Arc<Authority>,
+        mirrors: &Arc<Mirrors>,
+        clock: &Arc<Clock>,
+        read_from: ReadFrom,
+        term: Duration,
+    ) -> Self {
+        let term = term.min(TERM_MAX);
+        authority.leases().set_term(term);
+        let granted = BTreeMap::new();
+        let requested = BTreeMap::new();
+        let blocked = BTreeMap::new();
+        Self {
+            authority: Arc::clone(authority),
+            mirrors: Arc::clone(mirrors),
+            clock: Arc::clone(clock),
+            read_from,
+            term,
+            wants_reads: false,
+            granted,
+            requested,
+            blocked,
+        }
+    }
+
+    /// Grants a lease to a live node. If the lease from that node is soon to be renewed, it is renewed
+    /// now, so that the request shares a packet with the grant. Returns the end of the lease.
+    pub(crate) fn grant(
+        &mut self,
+        node: NodeId,
+        term: Duration,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Timestamp {
+        // A node that has stalled must first see that its leases have run out.
+        if self.requested.contains_key(&node) && self.authority.may_execute(now) {
+            self.renew(node, now + self.term / RENEWALS / 2, now, out);
+        }
+        let term = term.min(TERM_MAX);
+        let until = now + term;
+        let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
+        let granted = self.granted.entry(node).or_insert(lease);
+        *granted = lease.max(*granted);
+        until
+    }
+
+    /// Stops relying on the read lease from a node, and on any that it is granting at the moment.
+    pub(crate) fn give_up_reads(&mut self, node: NodeId) {
+        self.requested.entry(node).and_modify(|requested| requested.wants_reads = false);
+        self.authority.leases().set_reads(node, Timestamp::default());
+        // The node may be about to stand in for owners that this one still takes for live.
+        self.mirrors.invalidate_all();
+    }
+
+    /// Notes whether this node executes. The others count its read leases as over once they hear that
+    /// it does not.
+    pub(crate) fn set_executes(&mut self, executes: bool) {
+        if self.wants_reads && !executes {
+            for node in self.requested.keys().copied().collect::<Vec<_>>() {
+                self.give_up_reads(node);
+            }
+        }
+        self.wants_reads = executes && self.read_from == ReadFrom::Nearest;
+    }
+
+    /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
+    /// or from others. So its slots stay blocked until the lease has ended.
+    pub(crate) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
+        // A lease that has long expired proves nothing: the node may execute without one, see
+        // `owners_hold`.
+        let granted = self.granted.remove(&node).filter(|lease| lease.late_until > now);
+        let until = granted.map_or(now + self.term, |lease| lease.until);
+        let blocked = self.blocked.entry(node).or_insert(until);
+        *blocked = until.max(*blocked);
+        self.requested.remove(&node);
+    }
+
+    /// Ends all leases of a node whose process has exited.
+    pub(crate) fn ended(&mut self, node: NodeId) {
+        self.blocked.remove(&node);
+        self.granted.remove(&node);
+    }
+
+    /// Forgets the leases of the last generation of a node that has restarted.
+    pub(crate) fn forget_peer(&mut self, node: NodeId) {
+        self.granted.remove(&node);
+        self.requested.remove(&node);
+        self.authority.leases().forget(node);
+    }
+
+    /// Whether this node may take over the slots of all nodes that are down. Nodes for which
+    /// `had_slots` returns false do not matter.
+    ///
+    /// Times are whole milliseconds, and those of two nodes do not begin together. So the last one
+    /// of a lease has to pass too.
+    pub(crate) fn may_take_over(&self, now: Timestamp, had_slots: impl Fn(NodeId) -> bool) -> bool {
+        self.blocked.iter().all(|(&node, &until)| now > until || !had_slots(node))
+    }
+
+    /// Renews the leases of all nodes in `live`, which are the other nodes that are alive.
+    pub(crate) fn step(&mut self, live: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
+        self.blocked.retain(|_, until| *until >= now);
+        for &node in live {
+            self.renew(node, now, now, out);
+        }
+    }
+
+    /// Takes a node's answer to the last request, and asks again if that is due by this time.
+    fn renew(&mut self, node: NodeId, due_by: Timestamp, now: Timestamp, out: &mut EffectQueue) {
+        let first = RequestedLease { at: now, next: now, wants_reads: false, answers: None };
+        let requested = self.requested.entry(node).or_insert(first);
+        if let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) {
+            requested.answers = None;
+            let leases = self.authority.leases();
+            // The lease counts from before the request was sent. The other node starts its term
+            // later, so it ends later.
+            let until = requested.at + self.term;
+            match outcome {
+                CallOutcome::ReadLeaseGranted if requested.wants_reads => {
+                    // In a gap between two leases, the node may have written without telling this one.
+                    if !leases.covers_reads_from(node, self.clock.now()) {
+                        self.mirrors.invalidate_all();
+                    }
+                    leases.set(node, until);
+                    leases.set_reads(node, until);
+                }
+                CallOutcome::Accepted | CallOutcome::ReadLeaseGranted => leases.set(node, until),
+                // The other node considers this node down, or does not know it yet.
+                CallOutcome::Refused => {
+                    leases.set(node, now);
+                    leases.set_reads(node, Timestamp::default());
+                    requested.next = requested.next.min(now + RETRY_DELAY);
+                }
+                // There is no link at the moment.
+                _ => requested.next = requested.next.min(now + RETRY_DELAY),
+            }
+        }
+        // One request at a time, unless the answer would come too late to be of use.
+        let is_pending = requested.answers.is_some() && now < requested.at + self.term;
+        if due_by >= requested.next && !is_pending {
+            let wants_reads = self.wants_reads;
+            let term_ms = self.term.as_millis() as u32;
+            let call = ControlCall::LeaseRequest { term_ms, wants_reads };
+            let answers = Some(out.call(vec![node], call, now));
+            let next = now + self.term / RENEWALS;
+            *requested = RequestedLease { at: now, next, wants_reads, answers };
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_cluster::ClusterView;
+    use ringcached_replication::ReplicationParts;
+    use ringcached_replication::testing::{START_MS, parts_of, tick};
+    use ringcached_ring::{KeyHash, Layout, Node, Ring};
+    use std::sync::atomic::AtomicU64;
+
+    const ME: NodeId = NodeId(1);
+    const OTHERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
+    const TERM: Duration = Duration::from_secs(4);
+    const ALL_ACCEPT: [CallOutcome; 2] = [CallOutcome::Accepted, CallOutcome::Accepted];
+
+    fn view() -> ClusterView {
+        let nodes = [ME, OTHERS[0], OTHERS[1]].map(Node::new);
+        ClusterView::settled(
+            &Ring::new(&Layout { copies: 2, ..Layout::default() }, &nodes).unwrap(),
+        )
+    }
+
+    /// A key that both this node and `other` own.
+    fn owned_with(view: &ClusterView, other: NodeId) -> KeyHash {
+        let keys = (0..1000).map(|number| view.hash(format!("key-{number}").as_bytes()));
+        let owns = |hash: &KeyHash, node| {
+            view.read_owners(*hash).iter().any(|owner| view.node(owner) == node)
+        };
+        keys.into_iter().find(|hash| owns(hash, ME) && owns(hash, other)).unwrap()
+    }
+
+    /// The time this many seconds after the start.
+    fn s(seconds: f64) -> Timestamp {
+        Timestamp::from_unix_ms(START_MS) + Duration::from_secs_f64(seconds)
+    }
+
+    /// Requests leases, to which the other nodes give these answers.
+    fn request_leases(
+        parts: &Arc<ReplicationParts>,
+        leases: &mut PrimaryLeases,
+        now: Timestamp,
+        answers: &[CallOutcome],
+    ) {
+        let mut out = EffectQueue::default();
+        parts.authority.leases().set_required(&view(), ME, now);
+        leases.step(&OTHERS, now, &mut out);
+        while let Some(request) = out.pop_transmit() {
+            request.answer(|node, call| {
+                assert!(matches!(call, ControlCall::LeaseRequest { term_ms: 4000, .. }));
+                answers[OTHERS.iter().position(|&other| other == node).unwrap()].clone()
+            });
+        }
+        leases.step(&OTHERS, now, &mut out);
+    }
+
+    fn begin() -> (Arc<ReplicationParts>, PrimaryLeases) {
+        let parts = parts_of(&[ME], &Arc::new(AtomicU64::new(START_MS)));
+        (
+            Arc::clone(&parts),
+            PrimaryLeases::new(
+                &parts.authority,
+                &parts.mirrors,
+                &parts.clock,
+                parts.config.read_from,
+                TERM,
+            ),
+        )
+    }
+
+    #[test]
+    fn a_node_without_leases_executes_nothing_alone() {
+        let (parts, mut leases) = begin();
+        let view = view();
+        let keys = OTHERS.map(|other| owned_with(&view, other));
+        let holds = |at| keys.map(|hash| parts.authority.leases().holds(&view, hash, ME, at));
+        parts.authority.leases().set_required(&view, ME, s(1.0));
+        assert_eq!(holds(s(1.0)), [false, false]);
+        request_leases(&parts, &mut leases, s(1.0), &[CallOutcome::Accepted, CallOutcome::Lost]);
+        assert_eq!(holds(s(1.0)), [true, false]);
+        assert_eq!(holds(s(4.9)), [true, false]);
+        request_leases(&parts, &mut leases, s(1.5), &ALL_ACCEPT);
+        assert_eq!(holds(s(5.4)), [true, true]);
+        // The lease ends one term after its request.
+        assert_eq!(holds(s(5.5)), [false, false]);
+        // Only the link is broken: after a takeover this node would know of it.
+        assert_eq!(holds(s(10.4)), [false, false]);
+        assert_eq!(holds(s(10.5)), [true, true]);
+    }
+
+    #[test]
+    fn a_request_that_is_nearly_due_goes_out_with_a_grant() {
+        let (parts, mut leases) = begin();
+        request_leases(&parts, &mut leases, s(1.0), &ALL_ACCEPT);
+        tick(&parts, s(1.0));
+        let mut asks_too = |node, at| {
+            let mut out = EffectQueue::default();
+            leases.grant(node, TERM, s(at), &mut out);
+            out.pop_transmit().is_some()
+        };
+        assert_eq!([1.2, 1.3, 1.3].map(|at| asks_too(OTHERS[0], at)), [false, true, false]);
+        assert!(!asks_too(NodeId(9), 1.3), "no lease is needed from that node");
+        assert!(!asks_too(OTHERS[1], 9.0), "this node has stalled");
+    }
+
+    #[test]
+    fn a_refused_request_ends_the_lease_at_once() {
+        let (parts, mut leases) = begin();
+        let view = view();
+        let hash = owned_with(&view, OTHERS[0]);
+        request_leases(&parts, &mut leases, s(1.0), &ALL_ACCEPT);
+        assert!(parts.authority.leases().holds(&view, hash, ME, s(2.0)));
+        let answers = [CallOutcome::Refused, CallOutcome::Accepted];
+        request_leases(&parts, &mut leases, s(2.0), &answers);
+        assert!(!parts.authority.leases().holds(&view, hash, ME, s(2.0)));
+    }
+
+    #[test]
+    fn slots_are_taken_over_when_the_lease_has_ended() {
+        let (_, mut leases) = begin();
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
+        leases.grant(OTHERS[0], TERM / 40, s(1.1), &mut EffectQueue::default());
+        leases.peer_down(OTHERS[0], s(3.0));
+        assert!(!leases.may_take_over(s(4.9), |_| true));
+        assert!(leases.may_take_over(s(4.9), |node| node == OTHERS[1]), "the node had no slots");
+        assert!(!leases.may_take_over(s(5.0), |_| true), "its last millisecond");
+        assert!(leases.may_take_over(s(5.0).after_ms(1), |_| true));
+        // This node does not know which leases others have granted to the node.
+        leases.peer_down(OTHERS[1], s(10.0));
+        assert!(!leases.may_take_over(s(13.9), |_| true));
+        assert!(leases.may_take_over(s(14.0).after_ms(1), |_| true));
+    }
+
+    #[test]
+    fn a_failure_that_is_detected_a_little_late_costs_no_second_term() {
+        let (_, mut leases) = begin();
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
+        leases.grant(OTHERS[1], TERM, s(1.0), &mut EffectQueue::default());
+        leases.peer_down(OTHERS[0], s(5.9));
+        assert!(leases.may_take_over(s(5.9), |_| true));
+        leases.peer_down(OTHERS[1], s(6.0));
+        assert!(!leases.may_take_over(s(10.0), |_| true), "the node resumes within a term");
+    }
+
+    #[test]
+    fn a_restart_ends_the_leases_of_a_node() {
+        let (_, mut leases) = begin();
+        leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
+        leases.forget_peer(OTHERS[0]);
+        assert!(leases.may_take_over(s(1.0), |_| true));
+    }
+}

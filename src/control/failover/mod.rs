@@ -1,0 +1,177 @@
+//! Decides when this node may serve the slots of nodes that have failed: once their leases have
+//! expired, the copies that they sent are stored, and no node relies on a mirror that they gave a
+//! term.
+
+pub(crate) mod held_back;
+pub(crate) mod leases;
+pub(crate) mod read_leases;
+
+use crate::effects::EffectQueue;
+use crate::failover::held_back::Failover;
+use crate::knowledge::Knowledge;
+use crate::transmit::ControlReply;
+use leases::PrimaryLeases;
+use read_leases::ReadLeases;
+use ringcached_calls::Peers;
+use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeState, RingState};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Barrier, Router, WorkInFlight};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Clock;
+use ringcached_wire::LeaseRequest;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What has to end before this node takes over slots.
+pub(crate) struct Takeover {
+    peers: Arc<Peers>,
+    work: WorkInFlight,
+    clock: Arc<Clock>,
+    router: Rc<Router>,
+    leases: PrimaryLeases,
+    read_leases: ReadLeases,
+    failover: Failover,
+    /// Work that must end before the slots of down nodes get a new primary. A worker may still
+    /// store copies that they sent, although the view already shows them as down.
+    barriers: Vec<Barrier>,
+}
+
+impl Takeover {
+    pub(crate) fn new(
+        leases: PrimaryLeases,
+        read_leases: ReadLeases,
+        failover: Failover,
+        router: &Rc<Router>,
+        peers: &Arc<Peers>,
+        work: &WorkInFlight,
+        clock: &Arc<Clock>,
+    ) -> Self {
+        Self {
+            router: Rc::clone(router),
+            peers: Arc::clone(peers),
+            work: work.clone(),
+            clock: Arc::clone(clock),
+            leases,
+            read_leases,
+            failover,
+            barriers: Vec::new(),
+        }
+    }
+
+    pub(crate) fn leases(&mut self) -> &mut PrimaryLeases {
+        &mut self.leases
+    }
+
+    /// Grants a lease to a live node, and returns the reply to its request.
+    pub(crate) fn grant_lease(
+        &mut self,
+        node: NodeId,
+        LeaseRequest { call, term_ms, wants_reads }: LeaseRequest,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> ControlReply {
+        let until = self.leases.grant(node, Duration::from_millis(term_ms.into()), now, out);
+        // Until the takeover, the previous primary may still give terms to mirrors.
+        let may_read = wants_reads && self.failover.is_idle() && self.router.executes(node);
+        if may_read && self.read_leases.grant(node, until) {
+            ControlReply::GrantReadLease(call)
+        } else {
+            ControlReply::Accept(call)
+        }
+    }
+
+    /// Ends all leases of a node whose process has exited.
+    pub(crate) fn note_exit(&mut self, node: NodeId) {
+        self.leases.ended(node);
+        self.read_leases.end(node);
+    }
+
+    /// Ends read leases, and revokes those that are in the way. Only a failed primary knew who mirrors
+    /// its items, so a takeover needs all of them back.
+    pub(crate) fn advance_read_leases(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        self.read_leases.advance(now, out);
+        if !self.failover.is_idle() {
+            self.read_leases.revoke_all(now, out);
+        }
+    }
+
+    /// Whether requests are waiting for read leases to end.
+    pub(crate) fn awaits_read_leases(&self) -> bool {
+        !(self.read_leases.is_idle() && (self.failover.is_idle() || self.read_leases.is_empty()))
+    }
+
+    /// Holds back the slots of the nodes that have failed. Call it before the view changes.
+    pub(crate) fn hold_back_failed(&mut self, changes: &[MemberChange]) {
+        // A node that returns may have restarted before its failure was noticed.
+        let has_ended = |change: &&MemberChange| {
+            matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
+        };
+        self.failover.peers_stopped_executing(changes.iter().filter(has_ended).map(|it| it.node));
+    }
+
+    /// Holds back slots that this node takes over from nodes which may still execute.
+    pub(crate) fn hold_back(&mut self, slots: &[u32]) {
+        self.failover.hold_back(slots);
+    }
+
+    /// Call it before the view changes.
+    pub(crate) fn note_member_change(&mut self, change: &MemberChange, known: &Knowledge) {
+        let node = change.node;
+        match change.what {
+            MemberChangeKind::Down => {
+                // A node that leaves stops executing first, so its leases do not matter. Neither do
+                // those of a node that never executed. A joining node cannot rely on the latter:
+                // its previous generation may have granted a lease.
+                let never_executed =
+                    known.info().state != NodeState::Joining && !self.router.executes(node);
+                if change.cause == Cause::Itself || never_executed {
+                    self.leases.forget_peer(node);
+                    self.read_leases.end(node);
+                } else {
+                    self.leases.peer_down(node, self.clock.now());
+                }
+            }
+            // The node may have restarted before its failure was noticed.
+            MemberChangeKind::Returned | MemberChangeKind::Found => self.leases.forget_peer(node),
+            // The node no longer executes: it stalled, or has stepped down.
+            MemberChangeKind::InfoChanged if known.membership().is_joining(node) => {
+                self.failover.peers_stopped_executing([node]);
+                self.read_leases.end(node);
+            }
+            _ => {}
+        }
+    }
+
+    /// Ends the calls to a node that is down, and waits for the work that may still involve it. Call
+    /// it after the view has changed: a request that learns here that its call is lost is then routed
+    /// by the new view.
+    pub(crate) fn cut_off(&mut self, node: NodeId) {
+        self.peers.declared_down(node);
+        self.barriers.push(self.work.barrier(Some(node)));
+    }
+
+    /// Serves the slots of failed nodes, once these can no longer execute. Returns whether the
+    /// remaining copies should be compared.
+    pub(crate) fn advance(&mut self, rings: Option<&RingState>) -> bool {
+        self.barriers.retain_mut(|barrier| !barrier.is_over());
+        let has_readers = !self.failover.is_idle() && !self.read_leases.is_empty();
+        if has_readers || !self.barriers.is_empty() || !self.have_leases_expired(rings) {
+            return false;
+        }
+        self.failover.release_slots();
+        self.failover.take_need_for_check()
+    }
+
+    /// Whether all leases of the ring's down nodes have expired. Without a ring, any down node may
+    /// have been a primary.
+    pub(crate) fn have_leases_expired(&self, rings: Option<&RingState>) -> bool {
+        let is_member = |node| rings.is_none_or(|rings| rings.has(node));
+        self.leases.may_take_over(self.clock.now(), is_member)
+    }
+
+    /// Whether no node of a ring that is down can still execute, and its slots are taken over.
+    pub(crate) fn has_recovered(&self, rings: Option<&RingState>) -> bool {
+        self.have_leases_expired(rings) && self.barriers.is_empty() && self.failover.is_idle()
+    }
+}

@@ -1,0 +1,104 @@
+//! The read leases that this node grants. Their holders answer reads from their own copies, so this
+//! node acknowledges no write that they have not heard of.
+//!
+//! A read lease is part of an ordinary [lease](super::leases), and lasts as long. It can also be
+//! revoked, which takes a round trip. Either way its holder drops all mirrors before it relies on
+//! the next one. So whatever this node cannot tell a holder, it only has to outwait its lease.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Readers, Repairs, WriteAck};
+use ringcached_ring::NodeId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Grants and revokes read leases. Belongs to the control thread.
+pub(crate) struct ReadLeases {
+    readers: Arc<Readers>,
+    repairs: Arc<Repairs>,
+    write_ack: WriteAck,
+    granted: BTreeMap<NodeId, ReadGrant>,
+}
+
+struct ReadGrant {
+    until: Timestamp,
+    revocation: Option<Answers>,
+}
+
+impl ReadLeases {
+    pub(crate) fn new(readers: &Arc<Readers>, repairs: &Arc<Repairs>, write_ack: WriteAck) -> Self {
+        Self {
+            readers: Arc::clone(readers),
+            repairs: Arc::clone(repairs),
+            write_ack,
+            granted: BTreeMap::new(),
+        }
+    }
+
+    /// Grants or renews a lease, unless the node's copies may lack writes. Returns whether it did.
+    pub(crate) fn grant(&mut self, node: NodeId, until: Timestamp) -> bool {
+        if self.write_ack != WriteAck::All || self.repairs.stale.has_missed(node) {
+            return false;
+        }
+        let grant = self.granted.entry(node).or_insert_with(|| {
+            self.readers.add(node);
+            ReadGrant { until, revocation: None }
+        });
+        if grant.revocation.is_none() {
+            grant.until = grant.until.max(until);
+        }
+        grant.revocation.is_none()
+    }
+
+    /// Ends the lease of a node that is known to have stopped answering reads.
+    pub(crate) fn end(&mut self, node: NodeId) {
+        if self.granted.remove(&node).is_some() {
+            self.readers.remove(node);
+        }
+    }
+
+    /// Ends the leases that have run out or were given back, and revokes those that a write waits for
+    /// or whose holder has missed one.
+    pub(crate) fn advance(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        let is_over = |grant: &ReadGrant| {
+            now > grant.until || grant.revocation.as_ref().is_some_and(Answers::is_accepted)
+        };
+        let over = self.granted.iter().filter(|(_, grant)| is_over(grant));
+        for node in over.map(|(&node, _)| node).collect::<Vec<_>>() {
+            self.end(node);
+        }
+        let stale = &self.repairs.stale;
+        let behind = stale.nodes().into_iter().filter(|&node| stale.has_missed(node));
+        for node in behind.chain(self.readers.awaited()) {
+            if let Some(grant) = self.granted.get_mut(&node) {
+                grant.revoke(node, now, out);
+            }
+        }
+    }
+
+    /// Asks all holders to give their leases back. Call it until [none is left](Self::is_empty).
+    pub(crate) fn revoke_all(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        for (&node, grant) in &mut self.granted {
+            grant.revoke(node, now, out);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.granted.is_empty()
+    }
+
+    /// Whether no write is waiting for a lease to end.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.readers.awaited().is_empty()
+    }
+}
+
+impl ReadGrant {
+    /// Asks for the lease back, unless the last such call may still succeed.
+    fn revoke(&mut self, holder: NodeId, now: Timestamp, out: &mut EffectQueue) {
+        if self.revocation.as_ref().is_none_or(|it| it.is_complete() && !it.is_accepted()) {
+            self.revocation = Some(out.call(vec![holder], ControlCall::RevokeReadLease, now));
+        }
+    }
+}

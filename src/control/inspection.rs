@@ -1,0 +1,85 @@
+//! Asks other nodes for their reports for operators.
+
+use crate::departures::Departures;
+use ringcached_calls::{CallOutcome, OverviewCell, Peers};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::ClusterClock;
+use ringcached_report::NodeAnswer;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use ringcached_wire::{Inspect, Message};
+use std::future::poll_fn;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long an operator waits for nodes that do not answer.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Collects the reports of other nodes.
+#[derive(Clone, Debug)]
+pub struct Inspection {
+    peers: Arc<Peers>,
+    overviews: Arc<OverviewCell>,
+    departures: Arc<Mutex<Departures>>,
+    cluster_clock: ClusterClock,
+}
+
+impl Inspection {
+    pub(crate) fn new(
+        peers: &Arc<Peers>,
+        overviews: &Arc<OverviewCell>,
+        departures: &Arc<Mutex<Departures>>,
+        cluster_clock: &ClusterClock,
+    ) -> Self {
+        Self {
+            peers: Arc::clone(peers),
+            overviews: Arc::clone(overviews),
+            departures: Arc::clone(departures),
+            cluster_clock: cluster_clock.clone(),
+        }
+    }
+
+    /// Asks nodes for their own reports, and takes over what they know of nodes that have gone.
+    /// Returns the answers in the order of the nodes.
+    pub async fn collect_reports(
+        &self,
+        nodes: &[NodeId],
+        now: Timestamp,
+    ) -> Vec<Option<NodeAnswer>> {
+        let cluster_ms = self.cluster_clock.unix_ms();
+        let answers = self.inspect(nodes, None, now).await;
+        // An answer of another version that cannot be read is missing.
+        let decoded = |answer: Option<Arc<[u8]>>| serde_json::from_slice(answer.as_deref()?).ok();
+        let mut answers: Vec<Option<NodeAnswer>> = answers.into_iter().map(decoded).collect();
+        let overview = self.overviews.last();
+        for answer in answers.iter_mut().flatten() {
+            let theirs = std::mem::take(&mut answer.departures);
+            self.departures.locked().merge(theirs, |node| overview.is_up(node), cluster_ms);
+        }
+        answers
+    }
+
+    /// Asks nodes for their reports, or for those of a key. Returns the reports in JSON, in the
+    /// order of the nodes; none for a node that does not answer in time.
+    pub async fn inspect(
+        &self,
+        nodes: &[NodeId],
+        key: Option<&[u8]>,
+        now: Timestamp,
+    ) -> Vec<Option<Arc<[u8]>>> {
+        let completion =
+            self.peers.call_all(nodes, now, |call| Message::Inspect(Inspect { call, key }));
+        let all_answered = poll_fn(|context| {
+            if completion.is_over(context.waker()) { Poll::Ready(()) } else { Poll::Pending }
+        });
+        // Nodes that have not answered by then have no report.
+        let _ = timeout(INSPECT_TIMEOUT, all_answered).await;
+        let report = |call| match completion.take(call) {
+            Some(CallOutcome::Inspected(report)) => Some(report),
+            _ => None,
+        };
+        (0..nodes.len() as u16).map(report).collect()
+    }
+}

@@ -1,0 +1,435 @@
+//! The lifecycle of a node: when it joins, serves, steps down, leaves and ends.
+//!
+//! [`Lifecycle::next`] contains every transition. It is pure: the controller feeds it with inputs,
+//! and carries out the effects.
+
+use crate::draining::HandOverScope;
+use crate::messages::SyncedBy;
+use ringcached_calls::InfoVersion;
+use ringcached_cluster::{NodeState, RingPhase};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use std::collections::BTreeMap;
+
+/// Longest pause in milliseconds before a joining node announces itself again.
+const JOIN_ANNOUNCE_MS_MAX: u64 = 16_000;
+
+/// A joining node that was not fully synced after this time announces again that it joins.
+const REANNOUNCE_WAIT_MS: u64 = 2000;
+
+/// The state of a node, with the data that only this state needs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Lifecycle {
+    /// The node accepts writes, and its peers sync it.
+    Joining(Join),
+    /// The node has all its data, and tells its peers that it enters the next state. It waits until
+    /// all of them know: two primaries of one slot would execute commands twice.
+    Announcing(Join, NodeState),
+    /// The node has all data of the slots that it gets by the present ring change.
+    Synced(Join),
+    /// The node serves normally.
+    Serving,
+    /// The node serves until others have copies of all its items. Then it stops, and keeps its
+    /// slots.
+    Stopping,
+    /// The node serves until others own all its slots.
+    Leaving,
+    /// The node executes nothing. Its work must end before it announces that it joins again, because
+    /// other nodes then take over its slots at once.
+    SteppingDown,
+    /// The node executes nothing. Its work must end before it announces its shutdown.
+    ShuttingDown,
+    /// The process may end as soon as the peers have answered the announced shutdown.
+    Ended,
+}
+
+/// The progress of a join.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Join {
+    since: Timestamp,
+    /// The version of the node info before this join. Only syncs by a newer one are complete.
+    after: InfoVersion,
+    /// The peers that have synced this node.
+    synced_by: BTreeMap<NodeId, SyncedBy>,
+    /// Why the seeds cannot be joined, one sentence each.
+    troubles: Vec<Box<str>>,
+    reannounce_at: Timestamp,
+    reannounce_wait_ms: u64,
+}
+
+/// An event in the life of a node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LifecycleInput {
+    /// A joining node has looked at its cluster, as it does at every tick.
+    Joins {
+        /// The state that the ring has for this node: serving for an owner, and synced for a node
+        /// that becomes one. None if the node gets no slots yet.
+        goal: Option<NodeState>,
+        /// All nodes that must sync this one have done so.
+        is_synced: bool,
+        /// No other node can still execute for the slots. It matters only if the node has a goal and
+        /// is synced, or if the answers to its announcement are known.
+        is_safe: bool,
+        /// Whether all peers have accepted the announcement. None while some have not answered.
+        is_accepted: Option<bool>,
+    },
+    /// The node has applied a phase of a ring change. `is_owner` tells whether it owns slots by the
+    /// ring that is read.
+    PhaseApplied { phase: RingPhase, is_owner: bool },
+    /// The node stalled, has lost its links, or has missed a ring change: other nodes may be about
+    /// to take over its slots.
+    StepDown,
+    /// Other nodes have taken over the slots of this node, or have an older cluster.
+    Rejoin,
+    /// The node is to stop or to leave, and has data that others need.
+    HandOver(HandOverScope),
+    /// The process ends.
+    ShutDown,
+    /// The work that [`LifecycleEffect::StopExecuting`] waits for has ended.
+    WorkEnded,
+}
+
+/// An action of the controller that belongs to a transition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LifecycleEffect {
+    /// Execute nothing from now on, and wait until the work that was begun has ended.
+    StopExecuting,
+    /// Allow execution again.
+    Resume,
+    /// Gossip the new state.
+    Announce,
+    /// Publish the view with the new state.
+    Publish,
+    /// Send the peers what they lack. They may lack any data of a node that joins again.
+    SyncPeers,
+    /// Announce the new state by calls, which are faster than gossip. The peers answer them.
+    CallPeers,
+    /// Make the info that the calls have announced this node's own, and gossip it.
+    Adopt,
+    /// Begin to serve the slots that this node owns.
+    TakeSlots,
+}
+
+impl Lifecycle {
+    /// The next state, and what to do on the way, in this order. `rejoin` is the join that begins if
+    /// the node has to join again.
+    pub(crate) fn next(
+        self,
+        input: LifecycleInput,
+        rejoin: Join,
+    ) -> (Self, &'static [LifecycleEffect]) {
+        use {LifecycleEffect as Effect, LifecycleInput as Input};
+        match (self, input) {
+            (Self::ShuttingDown, Input::WorkEnded) => (Self::Ended, &[Effect::CallPeers]),
+            (state, _) if matches!(state, Self::ShuttingDown | Self::Ended) => (state, &[]),
+            (_, Input::ShutDown) => (Self::ShuttingDown, &[Effect::StopExecuting]),
+
+            (state, Input::StepDown) if state.executes() => {
+                (Self::SteppingDown, &[Effect::StopExecuting])
+            }
+            // Earlier work may still use a view in which the node serves. So it must end before the
+            // node may execute again.
+            (_, Input::Rejoin)
+            | (Self::SteppingDown, Input::WorkEnded)
+            | (Self::Announcing(..), Input::StepDown) => (
+                Self::Joining(rejoin),
+                &[Effect::Announce, Effect::Publish, Effect::SyncPeers, Effect::StopExecuting],
+            ),
+            (state @ Self::Joining(_), Input::WorkEnded) => (state, &[Effect::Resume]),
+
+            (state @ Self::Announcing(..), Input::Joins { is_safe, is_accepted, .. })
+                if is_accepted.is_none_or(|by_all| by_all && !is_safe) =>
+            {
+                (state, &[])
+            }
+            (Self::Announcing(join, goal), Input::Joins { is_accepted: Some(true), .. }) => {
+                let serves = goal == NodeState::Serving;
+                let state = if serves { Self::Serving } else { Self::Synced(join) };
+                (state, &[Effect::Adopt, Effect::Publish, Effect::TakeSlots])
+            }
+            (
+                Self::Joining(join) | Self::Announcing(join, _),
+                Input::Joins { goal: Some(goal), is_synced: true, is_safe: true, .. },
+            ) => (Self::Announcing(join, goal), &[Effect::CallPeers]),
+            // Some peers may already count on this node.
+            (Self::Announcing(join, _), Input::Joins { .. } | Input::PhaseApplied { .. }) => {
+                (Self::Joining(join), &[Effect::Announce])
+            }
+
+            (state, Input::PhaseApplied { phase, .. }) if phase.moves_primaries() => (state, &[]),
+            (
+                Self::Synced(_),
+                Input::PhaseApplied { phase: RingPhase::Settled, is_owner: true },
+            ) => (Self::Serving, &[Effect::Announce]),
+            // The change restarts or is cancelled.
+            (Self::Synced(join), Input::PhaseApplied { .. }) => {
+                (Self::Joining(join), &[Effect::Announce])
+            }
+
+            (Self::Serving, Input::HandOver(HandOverScope::Stop)) => {
+                (Self::Stopping, &[Effect::CallPeers, Effect::Adopt, Effect::Publish])
+            }
+            (Self::Serving | Self::Stopping, Input::HandOver(HandOverScope::Drain)) => {
+                (Self::Leaving, &[Effect::CallPeers, Effect::Adopt, Effect::Publish])
+            }
+            (state, _) => (state, &[]),
+        }
+    }
+
+    /// The state that the node announces to others.
+    pub(crate) fn announced(&self) -> NodeState {
+        match self {
+            Self::Announcing(_, goal) => *goal,
+            Self::Synced(_) => NodeState::Synced,
+            Self::Serving => NodeState::Serving,
+            Self::Stopping => NodeState::Stopping,
+            Self::Leaving => NodeState::Leaving,
+            // A shutdown is announced like a join, but by calls.
+            _ => NodeState::Joining,
+        }
+    }
+
+    /// The progress of the join, until the node serves.
+    pub(crate) fn join(&self) -> Option<&Join> {
+        match self {
+            Self::Joining(join) | Self::Announcing(join, _) | Self::Synced(join) => Some(join),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn join_mut(&mut self) -> Option<&mut Join> {
+        match self {
+            Self::Joining(join) | Self::Announcing(join, _) | Self::Synced(join) => Some(join),
+            _ => None,
+        }
+    }
+
+    /// Whether the node executes requests for the slots of which it is the primary.
+    pub(crate) fn executes(&self) -> bool {
+        matches!(self, Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving)
+    }
+}
+
+impl Join {
+    pub(crate) fn begin(now: Timestamp, after: InfoVersion) -> Self {
+        Self {
+            since: now,
+            after,
+            synced_by: BTreeMap::new(),
+            troubles: Vec::new(),
+            reannounce_at: now.after_ms(REANNOUNCE_WAIT_MS),
+            reannounce_wait_ms: REANNOUNCE_WAIT_MS,
+        }
+    }
+
+    pub(crate) fn since(&self) -> Timestamp {
+        self.since
+    }
+
+    /// Whether a sync that a peer began by this info of the node belongs to this join.
+    pub(crate) fn includes(&self, announced: InfoVersion) -> bool {
+        announced > self.after
+    }
+
+    pub(crate) fn synced_by(&self) -> &BTreeMap<NodeId, SyncedBy> {
+        &self.synced_by
+    }
+
+    pub(crate) fn note_sync(&mut self, node: NodeId, by: SyncedBy) {
+        self.synced_by.insert(node, by);
+    }
+
+    pub(crate) fn forget_sync(&mut self, node: NodeId) {
+        self.synced_by.remove(&node);
+    }
+
+    pub(crate) fn troubles(&self) -> &[Box<str>] {
+        &self.troubles
+    }
+
+    pub(crate) fn set_troubles(&mut self, troubles: Vec<Box<str>>) {
+        self.troubles = troubles;
+    }
+
+    /// Whether the node must announce again that it joins, because a reply may have been lost. The
+    /// wait doubles each time, since every announce restarts the sync at the peers.
+    pub(crate) fn must_reannounce(&mut self, now: Timestamp) -> bool {
+        let is_due = now >= self.reannounce_at;
+        if is_due {
+            self.reannounce_wait_ms = (2 * self.reannounce_wait_ms).min(JOIN_ANNOUNCE_MS_MAX);
+            self.reannounce_at = now.after_ms(self.reannounce_wait_ms);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use super::{LifecycleEffect as Effect, LifecycleInput as Input};
+
+    /// A join that began at this time.
+    fn join(at: u64) -> Join {
+        Join::begin(Timestamp::from_unix_ms(at), InfoVersion::default())
+    }
+
+    fn joining() -> Lifecycle {
+        Lifecycle::Joining(join(1))
+    }
+
+    fn joining_again() -> Lifecycle {
+        Lifecycle::Joining(join(2))
+    }
+
+    fn announcing() -> Lifecycle {
+        Lifecycle::Announcing(join(1), NodeState::Serving)
+    }
+
+    fn synced() -> Lifecycle {
+        Lifecycle::Synced(join(1))
+    }
+
+    /// A tick of a node that owns slots, has all its data, and may execute for them.
+    fn ready(is_accepted: Option<bool>) -> Input {
+        Input::Joins { goal: SERVES, is_synced: true, is_safe: true, is_accepted }
+    }
+
+    const SERVES: Option<NodeState> = Some(NodeState::Serving);
+
+    const REJOINS: &[Effect] =
+        &[Effect::Announce, Effect::Publish, Effect::SyncPeers, Effect::StopExecuting];
+
+    /// An input, the next state and the effects.
+    type Transition = (Input, Lifecycle, &'static [Effect]);
+
+    fn check<const N: usize>(state: impl Fn() -> Lifecycle, transitions: [Transition; N]) {
+        for (input, next, effects) in transitions {
+            assert_eq!(state().next(input, join(2)), (next, effects), "{:?}, {input:?}", state());
+        }
+    }
+
+    #[test]
+    fn a_joining_node_tells_its_peers_once_it_is_ready() {
+        let joins =
+            |goal, is_synced, is_safe| Input::Joins { goal, is_synced, is_safe, is_accepted: None };
+        let synced = Some(NodeState::Synced);
+        let becomes_owner = Lifecycle::Announcing(join(1), NodeState::Synced);
+        check(
+            joining,
+            [
+                (joins(SERVES, true, true), announcing(), &[Effect::CallPeers]),
+                (joins(synced, true, true), becomes_owner, &[Effect::CallPeers]),
+                (joins(None, true, true), joining(), &[]),
+                (joins(SERVES, false, true), joining(), &[]),
+                (joins(SERVES, true, false), joining(), &[]),
+                (Input::WorkEnded, joining(), &[Effect::Resume]),
+                (Input::StepDown, joining(), &[]),
+                (Input::Rejoin, joining_again(), REJOINS),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_node_serves_once_all_peers_have_accepted_it() {
+        let joins = |is_synced, is_safe, is_accepted| Input::Joins {
+            goal: SERVES,
+            is_synced,
+            is_safe,
+            is_accepted: Some(is_accepted),
+        };
+        let enters: &[Effect] = &[Effect::Adopt, Effect::Publish, Effect::TakeSlots];
+        let phase = Input::PhaseApplied { phase: RingPhase::Settled, is_owner: true };
+        check(
+            announcing,
+            [
+                (ready(None), announcing(), &[]),
+                (ready(Some(true)), Lifecycle::Serving, enters),
+                (joins(true, false, true), announcing(), &[]),
+                (ready(Some(false)), announcing(), &[Effect::CallPeers]),
+                (joins(false, true, false), joining(), &[Effect::Announce]),
+                (joins(true, false, false), joining(), &[Effect::Announce]),
+                (phase, joining(), &[Effect::Announce]),
+                (Input::StepDown, joining_again(), REJOINS),
+            ],
+        );
+        let becomes_owner = || Lifecycle::Announcing(join(1), NodeState::Synced);
+        check(becomes_owner, [(ready(Some(true)), synced(), enters)]);
+    }
+
+    #[test]
+    fn a_synced_node_serves_once_the_ring_change_is_settled() {
+        let applied = |phase, is_owner| Input::PhaseApplied { phase, is_owner };
+        check(
+            synced,
+            [
+                (applied(RingPhase::HandOver, false), synced(), &[]),
+                (applied(RingPhase::Commit, true), synced(), &[]),
+                (applied(RingPhase::Settled, true), Lifecycle::Serving, &[Effect::Announce]),
+                (applied(RingPhase::Settled, false), joining(), &[Effect::Announce]),
+                (applied(RingPhase::Write, false), joining(), &[Effect::Announce]),
+            ],
+        );
+    }
+
+    #[test]
+    fn a_node_that_executes_ends_its_work_before_it_joins_again() {
+        let executing: [fn() -> Lifecycle; 4] =
+            [synced, || Lifecycle::Serving, || Lifecycle::Stopping, || Lifecycle::Leaving];
+        for state in executing {
+            check(
+                state,
+                [
+                    (Input::StepDown, Lifecycle::SteppingDown, &[Effect::StopExecuting]),
+                    (Input::Rejoin, joining_again(), REJOINS),
+                ],
+            );
+        }
+        check(
+            || Lifecycle::SteppingDown,
+            [
+                (Input::StepDown, Lifecycle::SteppingDown, &[]),
+                (Input::WorkEnded, joining_again(), REJOINS),
+            ],
+        );
+    }
+
+    #[test]
+    fn only_a_node_that_serves_hands_over() {
+        let stop = Input::HandOver(HandOverScope::Stop);
+        let drain = Input::HandOver(HandOverScope::Drain);
+        let announces: &[Effect] = &[Effect::CallPeers, Effect::Adopt, Effect::Publish];
+        check(
+            || Lifecycle::Serving,
+            [(stop, Lifecycle::Stopping, announces), (drain, Lifecycle::Leaving, announces)],
+        );
+        check(
+            || Lifecycle::Stopping,
+            [(stop, Lifecycle::Stopping, &[]), (drain, Lifecycle::Leaving, announces)],
+        );
+        check(joining, [(stop, joining(), &[]), (drain, joining(), &[])]);
+    }
+
+    #[test]
+    fn a_shutdown_is_final() {
+        check(joining, [(Input::ShutDown, Lifecycle::ShuttingDown, &[Effect::StopExecuting])]);
+        check(
+            || Lifecycle::ShuttingDown,
+            [
+                (Input::WorkEnded, Lifecycle::Ended, &[Effect::CallPeers]),
+                (Input::Rejoin, Lifecycle::ShuttingDown, &[]),
+                (Input::StepDown, Lifecycle::ShuttingDown, &[]),
+            ],
+        );
+        check(
+            || Lifecycle::Ended,
+            [(Input::Rejoin, Lifecycle::Ended, &[]), (Input::ShutDown, Lifecycle::Ended, &[])],
+        );
+    }
+
+    #[test]
+    fn a_join_is_announced_less_and_less_often() {
+        let mut join = join(0);
+        let is_due = |&s: &u64| join.must_reannounce(Timestamp::from_unix_ms(1000 * s));
+        assert_eq!((0..60).filter(is_due).collect::<Vec<_>>(), [2, 6, 14, 30, 46]);
+    }
+}

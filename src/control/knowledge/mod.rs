@@ -1,0 +1,386 @@
+//! What this node knows of itself, the members and the ring, and what follows from the three
+//! together.
+//!
+//! Every part of the controller reads it, but only the [`Reconciler`](super::reconciler::Reconciler)
+//! can change it. Nothing in here acts on what it knows.
+
+pub(crate) mod lifecycle;
+pub(crate) mod membership;
+pub(crate) mod own_state;
+
+use crate::configuration::NodeConfiguration;
+use crate::controller::ControllerConfig;
+use crate::messages::SyncedBy;
+use lifecycle::{Join, Lifecycle};
+use membership::Membership;
+use own_state::OwnState;
+use ringcached_calls::Peers;
+use ringcached_cluster::{
+    AppliedRings, Capability, ClusterId, ClusterSettings, ClusterView, Liveness, Member,
+    MemberEvent, Members, NodeInfo, NodeState, RingState, RingTables, choose_coordinator,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_telemetry::Clock;
+use ringcached_wire::NodeGeneration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Seconds that a joining node waits for the link to another joining node. An answering node is
+/// reached after a few dials. A longer wait would let one unreachable node keep others from
+/// serving.
+const JOIN_LINK_S: u64 = 10;
+
+/// The facts from which the view is built, and on which all decisions rest.
+pub(crate) struct Knowledge {
+    peers: Arc<Peers>,
+    configuration: Arc<NodeConfiguration>,
+    clock: Arc<Clock>,
+    layout: Layout,
+    detection_time: Duration,
+    own: OwnState,
+    membership: Membership,
+    applied: Option<AppliedRings>,
+    /// A ring of this node alone, used until it knows another one.
+    alone: Option<AppliedRings>,
+    /// The slot tables of the ring, as the view uses them.
+    tables: RingTables,
+}
+
+impl Knowledge {
+    pub(crate) fn new(
+        config: &ControllerConfig,
+        info: NodeInfo,
+        peers: &Arc<Peers>,
+        configuration: &Arc<NodeConfiguration>,
+        clock: &Arc<Clock>,
+        started: Timestamp,
+    ) -> Self {
+        Self {
+            peers: Arc::clone(peers),
+            configuration: Arc::clone(configuration),
+            clock: Arc::clone(clock),
+            layout: config.layout,
+            detection_time: config.detection_time,
+            membership: Membership::new(info.node, started, config.grace),
+            own: OwnState::new(info, started),
+            applied: None,
+            alone: None,
+            tables: RingTables::default(),
+        }
+    }
+
+    pub(crate) fn own_mut(&mut self) -> &mut OwnState {
+        &mut self.own
+    }
+
+    pub(crate) fn membership_mut(&mut self) -> &mut Membership {
+        &mut self.membership
+    }
+
+    pub(crate) fn set_rings(&mut self, applied: AppliedRings) {
+        self.applied = Some(applied);
+        self.alone = None;
+    }
+
+    /// Records that another coordinator sends the ring that this node already applies.
+    pub(crate) fn set_coordinator(&mut self, epoch: u64, coordinator: NodeId) {
+        self.applied = self.applied.take().map(|it| it.with_coordinator(epoch, coordinator));
+    }
+
+    /// Builds the view. Without a known ring, it has a ring of this node alone.
+    pub(crate) fn build_view(&mut self) -> Result<ClusterView, RingError> {
+        let info = self.own.info();
+        let members = self.membership.members();
+        let rings = match &self.applied {
+            Some(applied) => applied,
+            None => {
+                let cluster = ClusterId { generation: info.generation, founder: info.node };
+                let rings = RingState::bootstrap(cluster, vec![info.ring_node()], info.configured);
+                let alone = AppliedRings::after(self.alone.as_ref(), &self.layout, rings)?;
+                self.alone.insert(alone)
+            }
+        };
+        // The link of a node that shuts down ends soon. A copy under way would be lost, and its write
+        // would fail.
+        let ending = self.membership.shutting_down();
+        let is_linked = |node| self.peers.is_linked(node) && !ending.contains(&node);
+        let view = ClusterView::of_rings(rings, info, members, is_linked, &mut self.tables)?;
+        if view.settings().strict_quorum {
+            return Ok(view);
+        }
+        Ok(view.with_fallback(info, members))
+    }
+
+    pub(crate) fn me(&self) -> NodeId {
+        self.info().node
+    }
+
+    pub(crate) fn own(&self) -> &OwnState {
+        &self.own
+    }
+
+    pub(crate) fn info(&self) -> &NodeInfo {
+        self.own.info()
+    }
+
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        self.own.lifecycle()
+    }
+
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        self.membership.members()
+    }
+
+    /// The ring that this node applies.
+    pub(crate) fn rings(&self) -> Option<&RingState> {
+        self.applied.as_ref().map(AppliedRings::rings)
+    }
+
+    /// The settings that the configurations of the members agree on. None unless all owners serve, because
+    /// one that is away may come back with another file. Nor do a few outdated nodes decide just because
+    /// they have outlived the others.
+    pub(crate) fn agreed_settings(&self) -> Option<ClusterSettings> {
+        let rings = self.rings()?;
+        let infos = || self.membership.live_infos().chain([self.info()]);
+        let serving =
+            infos().filter(|info| info.state == NodeState::Serving && rings.will_have(info.node));
+        let configured: Vec<_> = infos().map(|info| info.configured).collect();
+        let are_most = 2 * configured.len() > self.configuration.members_seen();
+        (are_most && serving.count() == rings.new.len())
+            .then(|| rings.new_settings.agreed_by(&configured))
+    }
+
+    /// The ring of the view, whose tables the next ring can reuse.
+    pub(crate) fn rings_of_view(&self) -> Option<&AppliedRings> {
+        self.applied.as_ref().or(self.alone.as_ref())
+    }
+
+    /// The fingerprint of the ring that is read, or zero without a ring.
+    pub(crate) fn ring_fingerprint(&self) -> u64 {
+        self.applied.as_ref().map_or(0, AppliedRings::read_fingerprint)
+    }
+
+    /// Tells the ring that this node applies from other phases, and from those of other sides.
+    pub(crate) fn ring_id(&self) -> Option<u64> {
+        let rings = self.rings()?;
+        let future =
+            rings.new.iter().fold(rings.ring_epoch, |hash, node| hash.rotate_left(1) ^ node.id.0);
+        Some(self.ring_fingerprint() ^ future)
+    }
+
+    /// Whether a node owns slots before or after the present ring change.
+    pub(crate) fn is_on_ring(&self, node: NodeId) -> bool {
+        self.rings().is_some_and(|rings| rings.has(node))
+    }
+
+    /// Whether this node may have items that no other one has.
+    pub(crate) fn has_own_items(&self) -> bool {
+        self.info().has_own_items()
+    }
+
+    /// Whether a node owns slots on the ring that is read.
+    pub(crate) fn owns(&self, node: NodeId) -> bool {
+        self.rings().is_some_and(|rings| rings.is_on_read_ring(node))
+    }
+
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.peers.is_linked(node)
+    }
+
+    pub(crate) fn name(&self, node: NodeId) -> Box<str> {
+        if node == self.me() { self.info().name.clone() } else { self.members().name(node).into() }
+    }
+
+    /// Whether this node and the owners that it sees are a majority.
+    pub(crate) fn has_majority(&self, is_seen: impl Fn(&Member) -> bool) -> bool {
+        let is_seen = |node| {
+            let member = self.members().find(node).filter(|member| member.is_compatible());
+            node == self.me() || member.is_some_and(&is_seen)
+        };
+        self.rings().is_none_or(|rings| rings.is_majority(is_seen))
+    }
+
+    /// Whether more than half of the owners are silent, so that it is probably this node that is cut off.
+    pub(crate) fn is_outnumbered(&self) -> bool {
+        let owners = self.rings().map_or(&[][..], RingState::read_nodes);
+        let members = owners.iter().filter_map(|owner| self.members().find(owner.id));
+        2 * members.filter(|member| member.liveness != Liveness::Alive).count() > owners.len()
+    }
+
+    /// The coordinator, as far as this node knows.
+    pub(crate) fn coordinator(&self) -> Option<NodeId> {
+        // If all peers know that this node is about to serve, they may expect it to lead.
+        let infos = self.membership.live_infos().chain([self.own.info_at_peers()]);
+        // A peer knows the ring if it synced this node by one.
+        choose_coordinator(infos, |node| {
+            node == self.me() || self.synced_by(node).is_some_and(|by| by.ring != 0)
+        })
+    }
+
+    /// Whether this node serves alone, and this info is the first news of an older node that serves by another ring.
+    /// Then it has bootstrapped a second cluster by mistake, and must join the first one.
+    pub(crate) fn reveals_older_cluster(&self, info: &NodeInfo) -> bool {
+        let is_new = self.members().find(info.node).is_none_or(|known| {
+            known.generation < info.generation || known.current_info().is_none()
+        });
+        self.info().state == NodeState::Serving
+            && info.node != self.me()
+            && !self.owns(info.node)
+            && is_new
+            && Capability::of(info.state) == Capability::Executes
+            && info.generation < self.info().generation
+            && !self.membership.has_serving_peer()
+    }
+
+    /// The owner that an event is about, if it serves without this node having seen it join.
+    ///
+    /// Every live owner has to accept a node before it serves, so there was a partition between the two. Gossip
+    /// finds no dispute if the peer has stalled or restarted meanwhile, because its generation is new.
+    pub(crate) fn serving_stranger(&self, event: &MemberEvent) -> Option<NodeGeneration> {
+        let info = match event {
+            MemberEvent::NodeInfo(info) => info,
+            MemberEvent::Alive(notice) | MemberEvent::Suspect(notice) => {
+                let info = self.members().find(notice.node)?.info.as_ref();
+                info.filter(|info| info.generation == notice.generation)?
+            }
+            MemberEvent::Down(_) | MemberEvent::Renewed { .. } => return None,
+        };
+        let NodeInfo { node, generation, state, .. } = *info;
+        let is_new = self.members().find(node).is_none_or(|known| {
+            known.generation < generation
+                || known.generation == generation
+                    && known.is_live()
+                    && known.current_info().is_none()
+        });
+        let is_stranger = is_new
+            && node != self.me()
+            && self.owns(node)
+            && Capability::of(state) == Capability::Executes
+            && self.lifecycle().executes();
+        is_stranger.then_some(NodeGeneration { node, generation })
+    }
+
+    /// The peer that gossip reports as live, if this node declared it down before gossip had heard of it.
+    /// Unless gossip agrees, the peer is never told, and never rejoins.
+    pub(crate) fn down_except_in_gossip(&self, event: &MemberEvent) -> Option<NodeGeneration> {
+        let (MemberEvent::Alive(notice) | MemberEvent::Suspect(notice)) = event else {
+            return None;
+        };
+        let member = self.members().find(notice.node)?;
+        (member.generation == notice.generation && member.is_down_for_good())
+            .then_some(NodeGeneration { node: notice.node, generation: notice.generation })
+    }
+
+    /// Whether a ring was made by nodes that this side has removed during a partition, and that have split off.
+    pub(crate) fn is_ring_of_minority(&self, theirs: &RingState) -> bool {
+        let has_split_off = |mine: &RingState| {
+            theirs.cluster.is_split_of(mine.cluster)
+                && !mine.has(theirs.coordinator)
+                && !theirs.has(self.me())
+        };
+        self.lifecycle().executes() && self.rings().is_some_and(has_split_off)
+    }
+
+    /// The other owners that are catching up.
+    pub(crate) fn joining_owners(&self) -> Vec<NodeId> {
+        let mut others = self.membership.live_others();
+        others.retain(|&node| self.membership.is_joining(node) && self.owns(node));
+        others
+    }
+
+    /// Whether another node serves or knows a ring.
+    pub(crate) fn is_cluster_known(&self) -> bool {
+        let mut syncs = self.lifecycle().join().into_iter().flat_map(Join::synced_by);
+        self.membership.has_serving_peer() || syncs.any(|(_, by)| by.ring != 0)
+    }
+
+    /// The state of a peer when it had synced this node during the present join.
+    pub(crate) fn synced_by(&self, node: NodeId) -> Option<&SyncedBy> {
+        self.lifecycle().join()?.synced_by().get(&node)
+    }
+
+    /// Whether a peer has sent all data that this node owns. A sync does not count if the peer's
+    /// info is older than the one it had then, because the peer may have begun to serve since.
+    pub(crate) fn is_synced_by(&self, node: NodeId) -> bool {
+        let ring = self.ring_fingerprint();
+        let sequence = self.membership.info_version(node).sequence;
+        self.synced_by(node).is_some_and(|by| by.ring == ring && by.own_sequence <= sequence)
+    }
+
+    /// The nodes that must sync this one before it serves. Nodes outside the ring have no data.
+    /// Joining nodes that cannot be linked no longer count after [`JOIN_LINK_S`] seconds. A cluster
+    /// begins without them only if most nodes are linked: two groups could each begin one.
+    pub(crate) fn required_syncs(&self, now: Timestamp) -> Vec<NodeId> {
+        let joins_since = self.lifecycle().join().map_or(now, Join::since);
+        let mut others = self.membership.live_others();
+        if let Some(rings) = self.rings() {
+            others.retain(|&node| rings.has(node));
+        }
+        if now >= joins_since.after_ms(JOIN_LINK_S * 1000) {
+            let is_reached =
+                |&node: &NodeId| self.membership.can_execute(node) || self.is_linked(node);
+            let reached: Vec<NodeId> = others.iter().copied().filter(is_reached).collect();
+            if self.rings().is_some() || 2 * (reached.len() + 1) > others.len() + 1 {
+                return reached;
+            }
+        }
+        others
+    }
+
+    /// The peers that must hear of the lifecycle's new state by a call, with their generations.
+    pub(crate) fn peers_to_call(&self, now: Timestamp) -> BTreeMap<NodeId, u64> {
+        let peers = match (self.info().state, self.lifecycle().announced()) {
+            (_, NodeState::Synced | NodeState::Serving) => self.required_syncs(now),
+            // A joining node executes nothing that others could take over. A node that was adding or
+            // draining slots must not look like one that comes back.
+            (NodeState::Joining | NodeState::Synced | NodeState::Leaving, NodeState::Joining) => {
+                Vec::new()
+            }
+            _ => self.membership.live_others(),
+        };
+        self.membership.generations(&peers)
+    }
+
+    pub(crate) fn has_info_of_all_live_peers(&self) -> bool {
+        let mut others = self.members().iter().filter(|&(node, _)| node != self.me());
+        others.all(|(_, member)| !member.is_live() || member.current_info().is_some())
+    }
+
+    /// Whether there is a node whose info is missing, or that only peers have heard of. It may be
+    /// an owner with data that this node lacks. Soon it either sends its info or is down.
+    pub(crate) fn has_unknown_owners(&self) -> bool {
+        let membership = &self.membership;
+        let mut others = self.members().iter().filter(|&(node, _)| node != self.me());
+        let reporters = self.lifecycle().join().into_iter().flat_map(Join::synced_by);
+        let reporters = reporters.filter(|&(&reporter, _)| membership.is_live(reporter));
+        let may_answer = self.may_hear_from_lost_nodes()
+            && !reporters.clone().any(|(&reporter, _)| membership.can_execute(reporter));
+        let mut reported = reporters.flat_map(|(_, by)| &by.live);
+        // A node outside the ring has no data.
+        let matters = |node: NodeId| self.rings().is_none_or(|rings| rings.has(node));
+        others.any(|(node, member)| {
+            let is_unknown = if member.is_live() {
+                member.current_info().is_none()
+            } else {
+                may_answer && !member.is_down_for_good() && !membership.has_exited(node)
+            };
+            is_unknown && matters(node)
+        }) || reported.any(|&node| {
+            let is_down = self.members().find(node).is_some_and(Member::is_down_for_good);
+            node != self.me() && !membership.is_live(node) && !is_down && matters(node)
+        })
+    }
+
+    /// Whether nodes that this one considered down during a partition still have time to answer. A
+    /// serving peer would know which of them are live.
+    pub(crate) fn may_hear_from_lost_nodes(&self) -> bool {
+        let join = self.lifecycle().join();
+        join.is_some_and(|join| self.clock.now() < join.since() + self.detection_time)
+    }
+}

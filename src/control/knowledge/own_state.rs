@@ -1,0 +1,193 @@
+//! This node's own state, and how it announces that state to the other nodes.
+//!
+//! For a shutdown, gossip alone would cost availability. Nodes that learn of it from others cannot
+//! know whether the node still executes. They would wait for its leases to expire, which takes
+//! seconds. Requests that were already sent to the node would fail, although it could still refuse
+//! them.
+//!
+//! So the node first announces its shutdown to each peer by a call. The peer applies it at once,
+//! and acknowledges the call when all its requests to the node have ended. Then no request depends
+//! on the node, and it may stop.
+
+use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::InfoVersion;
+use ringcached_cluster::{ClusterSettings, Fitness, HeldSecrets, NodeInfo, NodeState, SecretId};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use std::collections::BTreeMap;
+use std::mem;
+
+/// Where this node is in its lifecycle, and what it has told the others.
+#[derive(Debug)]
+pub(crate) struct OwnState {
+    info: NodeInfo,
+    lifecycle: Lifecycle,
+    announcement: Option<Announcement>,
+}
+
+/// A node info that was announced by calls.
+#[derive(Debug)]
+struct Announcement {
+    info: NodeInfo,
+    answers: Answers,
+    /// Peers that were called, with their generations. A peer that joins later must be called too.
+    called: BTreeMap<NodeId, u64>,
+}
+
+impl OwnState {
+    pub(crate) fn new(info: NodeInfo, now: Timestamp) -> Self {
+        let lifecycle = if info.state == NodeState::Serving {
+            Lifecycle::Serving
+        } else {
+            let before = InfoVersion { sequence: 0, ..InfoVersion::of(&info) };
+            Lifecycle::Joining(Join::begin(now, before))
+        };
+        Self { info, lifecycle, announcement: None }
+    }
+
+    pub(crate) fn info(&self) -> &NodeInfo {
+        &self.info
+    }
+
+    pub(crate) fn lifecycle(&self) -> &Lifecycle {
+        &self.lifecycle
+    }
+
+    /// Whether this node has served since its process started.
+    pub(crate) fn has_served(&self) -> bool {
+        self.info.serves_since > 0
+    }
+
+    pub(crate) fn join_mut(&mut self) -> Option<&mut Join> {
+        self.lifecycle.join_mut()
+    }
+
+    /// Lets the lifecycle react to an input. The caller must carry out the effects, in this order.
+    pub(crate) fn advance(
+        &mut self,
+        input: LifecycleInput,
+        now: Timestamp,
+    ) -> &'static [LifecycleEffect] {
+        let rejoin = Join::begin(now, InfoVersion::of(&self.info));
+        let before = mem::replace(&mut self.lifecycle, Lifecycle::Ended);
+        let (state, effects) = before.next(input, rejoin);
+        self.lifecycle = state;
+        effects
+    }
+
+    /// Takes the generation that gossip has given this node after a partition.
+    pub(crate) fn set_generation(&mut self, generation: u64) {
+        self.info.generation = generation;
+    }
+
+    pub(crate) fn gossip_state(&mut self, out: &mut EffectQueue) {
+        self.info.state = self.lifecycle.announced();
+        self.gossip(out);
+    }
+
+    pub(crate) fn gossip_fitness(&mut self, fitness: Fitness, out: &mut EffectQueue) {
+        self.info.fitness = fitness;
+        self.gossip(out);
+    }
+
+    /// Puts a flush into the node info, so that nodes that were down learn of it. Returns whether the
+    /// info has changed.
+    pub(crate) fn gossip_flush_floor(&mut self, floor: Version, out: &mut EffectQueue) -> bool {
+        if floor <= self.info.flush_floor || self.has_called() {
+            return false;
+        }
+        self.info.flush_floor = floor;
+        self.gossip(out);
+        true
+    }
+
+    /// Puts what this node has read from its files into its info. Returns whether the info has changed.
+    pub(crate) fn gossip_configuration(
+        &mut self,
+        secrets: HeldSecrets<SecretId>,
+        settings: ClusterSettings,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let is_known = secrets == self.info.secrets && settings == self.info.configured;
+        if is_known || self.has_called() {
+            return false;
+        }
+        self.info.secrets = secrets;
+        self.info.configured = settings;
+        self.gossip(out);
+        true
+    }
+
+    /// Whether a state was announced by calls, which newer gossip would replace.
+    fn has_called(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Announcing(..) | Lifecycle::Ended)
+    }
+
+    /// Announces again that this node joins, if that is due.
+    pub(crate) fn repeat_join_announce(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        if let Lifecycle::Joining(join) = &mut self.lifecycle
+            && join.must_reannounce(now)
+        {
+            self.gossip(out);
+        }
+    }
+
+    fn gossip(&mut self, out: &mut EffectQueue) {
+        self.info.sequence += 1;
+        out.push(ControlEffect::GossipInfo(self.info.clone()));
+    }
+
+    /// Announces the state of the lifecycle by calls to these peers, given with their generations. The
+    /// info keeps its present state until [`OwnState::adopt_announcement`].
+    pub(crate) fn call_peers(
+        &mut self,
+        called: BTreeMap<NodeId, u64>,
+        store: &Store,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        self.info.sequence += 1;
+        let mut info = NodeInfo { state: self.lifecycle.announced(), ..self.info.clone() };
+        if matches!(info.state, NodeState::Synced | NodeState::Serving) {
+            info.serves_since = store.version_time(now).unix_ms();
+        }
+        // An earlier announce of this info had a valid length, so this one has too.
+        let bytes = ringcached_wire::encode_info(&info).unwrap_or_default();
+        let answers = out.call(called.keys().copied().collect(), ControlCall::Announce(bytes), now);
+        self.announcement = Some(Announcement { info, answers, called });
+    }
+
+    /// Makes the info that the calls have announced this node's own, and gossips it.
+    pub(crate) fn adopt_announcement(&mut self, out: &mut EffectQueue) {
+        if let Some(Announcement { info, .. }) = &self.announcement {
+            self.info = info.clone();
+            out.push(ControlEffect::GossipInfo(info.clone()));
+        }
+    }
+
+    /// Whether all peers have answered the last announcement by calls.
+    pub(crate) fn is_announcement_answered(&self) -> bool {
+        self.answered_announcement().is_some()
+    }
+
+    /// Whether exactly these peers were called in these generations, and have accepted the last
+    /// announcement. None while some have not answered.
+    pub(crate) fn is_accepted_by(&self, peers: &BTreeMap<NodeId, u64>) -> Option<bool> {
+        self.answered_announcement().map(|it| it.answers.are_all_met() && it.called == *peers)
+    }
+
+    /// The info by which the peers know this node. It is ahead of [`OwnState::info`] once they have
+    /// all accepted that the node is about to serve.
+    pub(crate) fn info_at_peers(&self) -> &NodeInfo {
+        let announced = self.answered_announcement().filter(|it| it.answers.are_all_met());
+        let announced = announced.filter(|_| matches!(self.lifecycle, Lifecycle::Announcing(..)));
+        announced.map_or(&self.info, |it| &it.info)
+    }
+
+    fn answered_announcement(&self) -> Option<&Announcement> {
+        self.announcement.as_ref().filter(|it| it.answers.is_complete())
+    }
+}

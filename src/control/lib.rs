@@ -1,0 +1,45 @@
+//! Control rebalances: it follows the members, changes the ring, and fails over.
+//!
+//! This crate owns the [`Controller`], a state machine that takes gossip, frames and ticks, and
+//! returns messages and effects. It alone publishes the view, grants leases, keeps the epochs and
+//! plans repairs. It also owns the node's [`NodeConfiguration`] and its hand-over ([`DrainHandle`]).
+//!
+//! It must not know clients or their protocols. It starts no thread and opens no socket, so the
+//! simulation can run a whole cluster from one seed. `ringcached-node` drives it.
+
+mod cluster_options;
+mod configuration;
+mod controller;
+mod decisions;
+mod departures;
+mod discovery;
+mod draining;
+mod effects;
+mod epochs;
+mod failover;
+mod inspection;
+mod knowledge;
+mod messages;
+mod reconciler;
+mod roster;
+mod syncs;
+mod transmit;
+mod upkeep;
+mod wiring;
+
+pub use cluster_options::ClusterOptions;
+pub use configuration::NodeConfiguration;
+pub use controller::{Controller, ControllerConfig};
+pub use decisions::coordinator::{PHASE_WAIT_LOG_MS, PhaseWait};
+pub use decisions::ring_follower::HAND_OVER_MS;
+pub use decisions::stop_risk::{RiskAssessor, StopRisk};
+pub use departures::Departures;
+pub use discovery::DiscoveryScope;
+pub use draining::{DrainHandle, DrainOutcome, HandOverScope};
+pub use effects::ControlEffect;
+pub use failover::held_back::FailoverCounters;
+pub use inspection::Inspection;
+pub use messages::{ControlMessage, SyncedBy};
+pub use roster::ClientRoster;
+pub use transmit::{Answers, ControlCall, ControlReply, Transmit};
+pub use wiring::ControlParts;

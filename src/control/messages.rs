@@ -1,0 +1,123 @@
+//! The messages of other nodes that are meant for the controller.
+
+use ringcached_calls::{InfoVersion, acknowledge};
+use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, RunId};
+use ringcached_cluster::{NodeInfo, RingState, RingVersion};
+use ringcached_links::Link;
+use ringcached_protocol::item::Version;
+use ringcached_replication::{Flushes, InvalidMessage, Router, words};
+use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
+use ringcached_wire::{
+    Announce, ApplyPhase, KeepJournal, LeaseRequest, Message, PhaseApplied, ReadLease, SyncDone,
+};
+use std::sync::Arc;
+
+/// A message from another node about the cluster, for the controller.
+pub enum ControlMessage {
+    /// A node info. The call is acknowledged when this node has applied it.
+    Announce(u32, NodeInfo),
+    /// The sender has synced this node, as of the node info that this node had announced.
+    SyncDone(InfoVersion, SyncedBy),
+    /// The sender has applied the ring change with this epoch, coordinator and number.
+    PhaseApplied(RingVersion),
+    /// A ring change to apply. With a call number, the coordinator waits for it.
+    ApplyPhase(Option<u32>, RingState),
+    /// The sender is live, and asks for a lease.
+    LeaseRequest(LeaseRequest),
+    /// The sender wants its read lease back, with this call.
+    RevokeReadLease(u32),
+    Epochs(Box<EpochReport>),
+    /// Keys for the second copy of the sender's journal.
+    KeepJournal {
+        call: u32,
+        epoch: EpochId,
+        keeper: RunId,
+        keys: Vec<KeyHash>,
+    },
+}
+
+/// The state of a node that has synced another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SyncedBy {
+    /// The ring by which the receiver owns its slots; zero if it knows of none.
+    pub ring: u64,
+    /// The sequence number of the sender's own node info.
+    pub own_sequence: u64,
+    /// The nodes that the sender considers alive.
+    pub live: Vec<NodeId>,
+}
+
+impl ControlMessage {
+    /// Decodes a message about the cluster, and applies the flushes in it. Returns none if it has
+    /// refused the message, because the sender is not live.
+    pub fn accept(
+        router: &Router,
+        flushes: &Flushes,
+        link: &Arc<Link>,
+        message: &Message<'_>,
+    ) -> Result<Option<Self>, InvalidMessage> {
+        Ok(match *message {
+            Message::Announce(Announce { call, info }) => {
+                let info = ringcached_wire::decode_info(info).map_err(|_| InvalidMessage)?;
+                Some(Self::Announce(call, info))
+            }
+            Message::SyncDone(done) => {
+                flushes.apply_floor(Version(done.floor));
+                flushes.apply(done.prefix_flushes);
+                Some(decode_sync_done(&done)?)
+            }
+            Message::ApplyPhase(ApplyPhase { call, rings }) => {
+                let rings = ringcached_wire::decode_rings(rings).map_err(|_| InvalidMessage)?;
+                let is_live = router.is_live(link.node());
+                if let Some(call) = call.filter(|_| !is_live) {
+                    acknowledge(link, call, false);
+                }
+                is_live.then_some(Self::ApplyPhase(call, rings))
+            }
+            Message::PhaseApplied(PhaseApplied { coordinator_epoch, coordinator, ring_epoch }) => {
+                let coordinator = NodeId(coordinator);
+                let version = RingVersion { coordinator_epoch, coordinator, ring_epoch };
+                Some(Self::PhaseApplied(version))
+            }
+            Message::LeaseRequest(request) => {
+                let is_live = router.is_live(link.node());
+                if !is_live {
+                    acknowledge(link, request.call, false);
+                }
+                is_live.then_some(Self::LeaseRequest(request))
+            }
+            Message::RevokeReadLease(ReadLease { call }) => Some(Self::RevokeReadLease(call)),
+            Message::Epochs(bytes) => {
+                let is_own = |report: &EpochReport| {
+                    report.runs.last().is_some_and(|run| run.node == link.node())
+                };
+                let report = ringcached_wire::decode_epochs(bytes).ok().filter(is_own);
+                Some(Self::Epochs(report.ok_or(InvalidMessage)?.into()))
+            }
+            Message::KeepJournal(KeepJournal {
+                call,
+                writer_started,
+                keeper_started,
+                number,
+                hashes,
+            }) => Some(Self::KeepJournal {
+                call,
+                epoch: EpochId {
+                    writer: RunId { node: link.node(), started: writer_started },
+                    number,
+                },
+                keeper: RunId { node: router.me(), started: keeper_started },
+                keys: words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
+            }),
+            _ => None,
+        })
+    }
+}
+
+/// Decodes the message of a node that has synced this one.
+fn decode_sync_done(message: &SyncDone<'_>) -> Result<ControlMessage, InvalidMessage> {
+    let &SyncDone { generation, sequence, ring, own_sequence, live, .. } = message;
+    let live = words(live, NODES_MAX)?.into_iter().map(NodeId).collect();
+    let synced_by = SyncedBy { ring, own_sequence, live };
+    Ok(ControlMessage::SyncDone(InfoVersion { generation, sequence }, synced_by))
+}

@@ -1,0 +1,274 @@
+//! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
+//! and those that the epochs cast doubt on. They are retired at once, and a purge frees their memory.
+
+use super::owned_slots::OwnedSlots;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
+use ringcached_cluster::ClusterView;
+use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
+use ringcached_protocol::item::Version;
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_replication::{Mirrors, Repairs, SharedView, SlotSet, Trust};
+use ringcached_store::{DropReason, Store};
+use ringcached_telemetry::{Clock, Watchers};
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+
+/// Decides which items of the store are retired or hidden.
+pub(crate) struct Purging {
+    store: Arc<Store>,
+    view: SharedView,
+    clock: Arc<Clock>,
+    repairs: Arc<Repairs>,
+    trust: Arc<Trust>,
+    mirrors: Arc<Mirrors>,
+    watch: Arc<Watchers>,
+    /// The slots whose writes this node gets. While it waits for a place on the ring, those that it had:
+    /// it is absent from all epochs then, so it will hear of their writes later. It keeps them
+    /// until it has passed their items on.
+    kept: SlotSet,
+    /// Those of them that it only keeps as a fallback node.
+    borrowed: SlotSet,
+    /// Borrowed slots that it has just given up without passing their items on.
+    returned: SlotSet,
+    owned: OwnedSlots,
+    may_have_strays: bool,
+    hidden: BTreeMap<DoubtCause, (Version, SlotSet)>,
+    has_shown_items: bool,
+    purge: Option<PurgeReason>,
+    reported: [u64; DropReason::ALL.len()],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PurgeReason {
+    SlotsGivenUp,
+    Doubt,
+}
+
+impl Purging {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        view: &SharedView,
+        clock: &Arc<Clock>,
+        repairs: &Arc<Repairs>,
+        trust: &Arc<Trust>,
+        mirrors: &Arc<Mirrors>,
+        watch: &Arc<Watchers>,
+    ) -> Self {
+        Self {
+            store: Arc::clone(store),
+            view: view.clone(),
+            clock: Arc::clone(clock),
+            repairs: Arc::clone(repairs),
+            trust: Arc::clone(trust),
+            mirrors: Arc::clone(mirrors),
+            watch: Arc::clone(watch),
+            kept: (0..store.slots()).collect(),
+            borrowed: SlotSet::default(),
+            returned: SlotSet::default(),
+            owned: OwnedSlots::default(),
+            may_have_strays: false,
+            hidden: BTreeMap::new(),
+            has_shown_items: false,
+            purge: None,
+            reported: Default::default(),
+        }
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.purge.is_none() && !self.may_have_strays
+    }
+
+    pub(crate) fn kept_slots(&self) -> &SlotSet {
+        &self.kept
+    }
+
+    /// Whether the store ignores some values of the slots that it keeps.
+    pub(crate) fn is_dropping(&self) -> bool {
+        self.purge == Some(PurgeReason::Doubt)
+    }
+
+    /// Whether hidden items have come back since the last call. The other owners may lack them.
+    pub(crate) fn take_shown_items(&mut self) -> bool {
+        mem::take(&mut self.has_shown_items)
+    }
+
+    /// Call it before a view is published. A slot that this node gains starts empty.
+    pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
+        let me = known.me();
+        let borrowed: SlotSet = view.fallback_slots(me).into_iter().collect();
+        let kept: SlotSet = if known.is_on_ring(me) || known.lifecycle().join().is_none() {
+            let mut kept = self.owned.of(vec![me], view, known.rings());
+            kept.insert_all(&borrowed);
+            if view.is_returning(me) && !view.has_new_primaries() {
+                kept.insert_all(&self.kept.without(&self.borrowed));
+            }
+            kept
+        } else {
+            self.kept.without(&self.borrowed)
+        };
+        let mut gained = kept.without(&self.kept);
+        if view.is_returning(me) && !self.view.load().is_returning(me) {
+            // From now on, it passes on whatever it has.
+            gained = (0..self.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect();
+        }
+        if view.has_new_primaries() && self.view.load().has_new_primaries() {
+            // The owners may have finished the ring change, and stopped sending their writes here.
+            gained.insert_all(&borrowed.without(&self.borrowed));
+        }
+        self.retire_given_up(&gained);
+        self.may_have_strays |= !self.kept.without(&kept).is_empty();
+        if !view.has_new_primaries() && !self.view.load().has_new_primaries() {
+            self.returned.insert_all(&self.borrowed);
+        }
+        self.returned = self.returned.without(&kept);
+        let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
+        if adopts_slots || !known.has_own_items() {
+            self.repairs
+                .set_incomplete_below(Version::start_of(self.store.version_time(self.clock.now())));
+        }
+        self.kept = kept;
+        self.borrowed = borrowed;
+    }
+
+    pub(crate) fn advance(&mut self, out: &mut EffectQueue) {
+        let purges = &self.repairs.purges;
+        if self.purge.take_if(|_| purges.are_finished()).is_some() {
+            self.store.end_retirement();
+            // A worker may have stored a copy by the old view just after its slot was retired.
+            self.may_have_strays = true;
+            self.report_drops(out);
+        }
+        if mem::take(&mut self.may_have_strays) {
+            self.retire_given_up(
+                &(0..self.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect(),
+            );
+            self.returned = SlotSet::default();
+        }
+    }
+
+    fn report_drops(&mut self, out: &mut EffectQueue) {
+        for (reason, reported) in DropReason::ALL.into_iter().zip(&mut self.reported) {
+            let total = self.store.dropped(reason);
+            let items = total - mem::replace(reported, total);
+            if items > 0 {
+                self.repairs.drops.add(items, reason.explanation(), self.clock.now());
+                out.push(ControlEffect::LogDropped(items, reason));
+            }
+        }
+    }
+
+    /// Returns whether any item may have been dropped.
+    pub(crate) fn apply(&mut self, doubts: &[Doubt], known: &Knowledge) -> bool {
+        let fence = self.store.present_fence();
+        let was_hiding = !self.hidden.is_empty();
+        let mut changed = Journal::default();
+        let mut has_dropped = false;
+        for doubt in doubts {
+            match doubt {
+                Doubt::Hide(cause, slots) => {
+                    let mut slots = self.filled(slots.as_ref());
+                    // Other nodes have all items of a new store, and hiding would keep out the rest of them.
+                    if !known.has_own_items() {
+                        has_dropped |= self.drop_slots(&mem::take(&mut slots), fence, known);
+                    }
+                    self.hidden.insert(*cause, (fence, slots));
+                }
+                Doubt::Contest(writer, journal, since) => {
+                    changed.prefixes.extend_from_slice(&journal.prefixes);
+                    let slots = self.trust.contested_slots(*writer, *since);
+                    if !slots.is_empty() && !journal.keys.is_empty() {
+                        self.store.retire_keys_in(slots, &journal.keys);
+                        self.begin_purge(PurgeReason::Doubt);
+                        has_dropped = true;
+                    }
+                }
+                Doubt::Settle(cause, journal, slots) => {
+                    changed.keys.extend_from_slice(&journal.keys);
+                    changed.prefixes.extend_from_slice(&journal.prefixes);
+                    let slots = if fence == Version::ZERO {
+                        SlotSet::default()
+                    } else {
+                        self.filled(slots.as_ref())
+                    };
+                    has_dropped |= match self.hidden.remove(cause) {
+                        Some((up_to, hidden)) => {
+                            let shown = hidden.without(&slots);
+                            self.has_shown_items |= !shown.is_empty();
+                            self.drop_slots(&hidden.without(&shown), up_to, known)
+                        }
+                        None => self.drop_slots(&slots, fence, known),
+                    };
+                }
+            }
+        }
+        if !changed.is_empty() && fence > Version::ZERO {
+            self.store.retire_keys(&changed.keys, &changed.prefixes);
+            self.begin_purge(PurgeReason::Doubt);
+            has_dropped = true;
+        }
+        if was_hiding || !self.hidden.is_empty() {
+            self.publish_hidden();
+        }
+        self.mirrors.invalidate_all();
+        self.watch.announce(ChangeNotice::All, self.clock.now());
+        has_dropped
+    }
+
+    fn publish_hidden(&self) {
+        let mut by_slot = Vec::new();
+        for (up_to, slots) in self.hidden.values() {
+            for slot in slots.iter() {
+                by_slot.resize(self.store.slots() as usize, Version::ZERO);
+                by_slot[slot as usize] = by_slot[slot as usize].max(*up_to);
+            }
+        }
+        let count = by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count();
+        self.repairs.purges.set_hidden_slots(count as u64);
+        self.store.set_hidden(by_slot);
+    }
+
+    /// Those of these slots, or of all, that have items.
+    fn filled(&self, slots: Option<&SlotList>) -> SlotSet {
+        match slots {
+            Some(slots) => slots.iter().filter(|&slot| self.has_items(slot)).collect(),
+            None => (0..self.store.slots()).filter(|&slot| self.has_items(slot)).collect(),
+        }
+    }
+
+    fn has_items(&self, slot: u32) -> bool {
+        self.store.digest(slot as usize).is_some_and(|digest| digest != 0)
+    }
+
+    fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
+        if !slots.is_empty() {
+            if known.has_own_items() {
+                let borrowed = slots.iter().filter(|&slot| self.borrowed.contains(slot));
+                self.store.drop_slots(borrowed, up_to, DropReason::Fallback);
+                self.store.drop_slots(slots.iter(), up_to, DropReason::Unjournaled);
+            } else {
+                self.store.retire(slots.iter(), up_to);
+            }
+            self.begin_purge(PurgeReason::Doubt);
+        }
+        !slots.is_empty()
+    }
+
+    fn retire_given_up(&mut self, slots: &SlotSet) {
+        let filled: SlotSet = slots.iter().filter(|&slot| self.has_items(slot)).collect();
+        if !filled.is_empty() {
+            let fence = self.store.present_fence();
+            let returned = filled.iter().filter(|&slot| self.returned.contains(slot));
+            self.store.drop_slots(returned, fence, DropReason::Fallback);
+            self.store.retire(filled.iter(), fence);
+            self.begin_purge(PurgeReason::SlotsGivenUp);
+        }
+    }
+
+    fn begin_purge(&mut self, reason: PurgeReason) {
+        self.purge = self.purge.max(Some(reason));
+        self.repairs.purges.request();
+        self.repairs.transfers.wake();
+    }
+}

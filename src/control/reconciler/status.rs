@@ -1,0 +1,159 @@
+//! What the controller shows to operators and clients, through the node's other threads: the
+//! members, the nodes it waits for, and where clients may connect.
+
+use crate::departures::Departures;
+use crate::discovery::DiscoveryScope;
+use crate::knowledge::Knowledge;
+use crate::knowledge::lifecycle::Lifecycle;
+use crate::roster::ClientRoster;
+use ringcached_calls::{ClusterOverview, OverviewCell};
+use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState};
+use ringcached_replication::ClusterClock;
+use ringcached_report::Fate;
+use ringcached_ring::NodeId;
+use ringcached_sync::{Locked, Published};
+use std::mem;
+use std::sync::{Arc, Mutex};
+
+/// Publishes the status of the cluster.
+pub(crate) struct StatusBoard {
+    overviews: Arc<OverviewCell>,
+    roster: Published<ClientRoster>,
+    departures: Arc<Mutex<Departures>>,
+    cluster_clock: ClusterClock,
+    discovery: DiscoveryScope,
+    /// The nodes that a ring change has waited for too long. Only the coordinator knows them.
+    overdue_nodes: Vec<NodeId>,
+    /// Why this process must end, as a sentence for operators.
+    end_reason: Option<Box<str>>,
+}
+
+impl StatusBoard {
+    pub(crate) fn new(
+        overviews: &Arc<OverviewCell>,
+        roster: &Published<ClientRoster>,
+        departures: &Arc<Mutex<Departures>>,
+        cluster_clock: &ClusterClock,
+        discovery: DiscoveryScope,
+    ) -> Self {
+        Self {
+            overviews: Arc::clone(overviews),
+            roster: roster.clone(),
+            departures: Arc::clone(departures),
+            cluster_clock: cluster_clock.clone(),
+            discovery,
+            overdue_nodes: Vec::new(),
+            end_reason: None,
+        }
+    }
+
+    /// Returns whether the nodes differ from those before. The next overview shows them.
+    pub(crate) fn set_overdue_nodes(&mut self, nodes: Vec<NodeId>) -> bool {
+        mem::replace(&mut self.overdue_nodes, nodes) != self.overdue_nodes
+    }
+
+    pub(crate) fn publish_end_reason(&mut self, reason: Option<Box<str>>, known: &Knowledge) {
+        self.end_reason = reason;
+        self.publish_overview(known);
+    }
+
+    pub(crate) fn has_end_reason(&self) -> bool {
+        self.end_reason.is_some()
+    }
+
+    pub(crate) fn publish_overview(&self, known: &Knowledge) {
+        let overview = ClusterOverview {
+            info: Some(known.info().clone()),
+            members: known.members().clone(),
+            phase: known.rings().map(|rings| rings.phase),
+            epoch: known.rings().map(|rings| rings.ring_epoch),
+            settings: known.rings().map(RingState::settings),
+            waits_for: waits_for(known),
+            join_troubles: join_troubles(known),
+            end_reason: self.end_reason.clone(),
+            phase_waits_for: self.overdue_nodes.iter().map(|&node| known.name(node)).collect(),
+        };
+        self.overviews.set(overview);
+    }
+
+    /// Publishes the client addresses of the serving nodes, by node ID.
+    pub(crate) fn publish_roster(&self, known: &Knowledge) {
+        let mut infos: Vec<&NodeInfo> =
+            known.membership().live_infos().chain([known.info()]).collect();
+        infos.retain(|info| info.state == NodeState::Serving && known.owns(info.node));
+        let is_in_zone = |info: &&NodeInfo| info.zone == known.info().zone;
+        if self.discovery == DiscoveryScope::Zone && infos.iter().any(is_in_zone) {
+            infos.retain(is_in_zone);
+        }
+        infos.sort_unstable_by_key(|info| info.node);
+        let addresses: Vec<Box<str>> = infos.iter().map(|info| info.client.clone()).collect();
+        let before = self.roster.load();
+        // Without a serving node clients keep the last list.
+        if before.addresses == addresses || addresses.is_empty() {
+            return;
+        }
+        // Nodes that notice a change in the same second give the list the same version.
+        let version = ClientRoster::version_of(self.cluster_clock.now().unix_s());
+        let version = version.max(before.version + 1);
+        self.roster.publish(ClientRoster { version, addresses });
+    }
+
+    /// Keeps track of which nodes operators should miss.
+    pub(crate) fn record_departure(&self, change: &MemberChange, known: &Knowledge) {
+        let node = change.node;
+        let Some(member) = known.members().find(node) else { return };
+        let now_ms = self.cluster_clock.unix_ms();
+        let mut departures = self.departures.locked();
+        let state = member.current_info().map(|info| info.state);
+        match (change.what, &member.info) {
+            (MemberChangeKind::Down, Some(info)) => {
+                let is_planned = change.cause == Cause::Itself
+                    || state == Some(NodeState::Stopping)
+                    || known.membership().has_shut_down(node);
+                let info = NodeInfo { generation: change.generation, ..info.clone() };
+                if is_planned {
+                    departures.note_down(&info, Fate::Stopped, now_ms);
+                } else if known.rings().is_some_and(|rings| rings.has(node)) {
+                    departures.note_down(&info, Fate::Died, now_ms);
+                }
+            }
+            _ if !member.is_live() => {}
+            // To a node that has just started, the old members are new too.
+            (MemberChangeKind::Found, _) if known.own().has_served() => departures.note_found(node),
+            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
+                departures.note_returned(node);
+            }
+            _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
+            _ => {}
+        }
+    }
+}
+
+/// The names of the nodes that this one waits for before it serves.
+pub(crate) fn waits_for(known: &Knowledge) -> Vec<Box<str>> {
+    if known.info().state != NodeState::Joining {
+        return Vec::new();
+    }
+    let membership = known.membership();
+    let is_about_to_serve = matches!(known.lifecycle(), Lifecycle::Announcing(..));
+    let is_awaited = |&node: &NodeId| match known.rings() {
+        _ if is_about_to_serve => true,
+        None => known.synced_by(node).is_none() || membership.can_execute(node),
+        // The coordinator decides when this node gets slots.
+        Some(rings) if !rings.is_on_read_ring(known.me()) => rings.coordinator == node,
+        Some(rings) => rings.has(node) && !known.is_synced_by(node),
+    };
+    let others = membership.live_others().into_iter().filter(is_awaited);
+    let nobody_serves = !membership.has_serving_peer();
+    let all = others.chain(membership.live_incompatible().filter(|_| nobody_serves));
+    let infos = all.filter_map(|node| known.members().current_info(node));
+    infos.map(|info| info.name.clone()).collect()
+}
+
+/// The reasons why this node cannot join.
+fn join_troubles(known: &Knowledge) -> Vec<Box<str>> {
+    let Some(join) = known.lifecycle().join() else { return Vec::new() };
+    let explain = |node| known.members().explain_incompatibility(node, known.info());
+    let incompatible = known.membership().live_incompatible().filter_map(explain).map(Into::into);
+    join.troubles().iter().cloned().chain(incompatible).collect()
+}

@@ -1,0 +1,121 @@
+//! Hands a new view to the workers, with the flags that must be set before they use it. Nothing in
+//! here builds a view.
+
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
+use ringcached_cluster::{
+    Capability, ClusterView, Liveness, Member, NodeInfo, NodeState, PartitionClaim,
+};
+use ringcached_protocol::memcache::ChangeNotice;
+use ringcached_replication::{Authority, Mirrors, SharedView};
+use ringcached_telemetry::{Clock, Watchers};
+use std::sync::Arc;
+
+/// Tells the workers how to route requests, and whether they may accept writes.
+pub(crate) struct ViewPublisher {
+    view: SharedView,
+    authority: Arc<Authority>,
+    mirrors: Arc<Mirrors>,
+    watch: Arc<Watchers>,
+    clock: Arc<Clock>,
+    /// The claim that gossip was last given.
+    claim: PartitionClaim,
+    write_quorum: usize,
+}
+
+impl ViewPublisher {
+    pub(crate) fn new(
+        view: &SharedView,
+        authority: &Arc<Authority>,
+        mirrors: &Arc<Mirrors>,
+        watch: &Arc<Watchers>,
+        clock: &Arc<Clock>,
+    ) -> Self {
+        Self {
+            view: view.clone(),
+            authority: Arc::clone(authority),
+            mirrors: Arc::clone(mirrors),
+            watch: Arc::clone(watch),
+            clock: Arc::clone(clock),
+            claim: PartitionClaim::NEWCOMER,
+            write_quorum: 0,
+        }
+    }
+
+    pub(crate) fn write_quorum(&self) -> usize {
+        self.write_quorum
+    }
+
+    /// Counts the serving nodes. Call this before the next view is published, so that the result is
+    /// known to all users of that view.
+    pub(crate) fn update_write_quorum(
+        &mut self,
+        least: usize,
+        known: &Knowledge,
+        out: &mut EffectQueue,
+    ) {
+        self.write_quorum = least;
+        let me = usize::from(Capability::of(known.info().state) == Capability::Executes);
+        let serving = me + known.membership().serving_others().len();
+        let is_few = least > 1 && serving < least;
+        if self.authority.set_lacks_write_quorum(is_few) != is_few {
+            out.push(ControlEffect::LogWritesAccepted(!is_few, serving));
+        }
+    }
+
+    /// Tells the other threads and gossip which side of a partition this node is on.
+    pub(crate) fn update_partition_claim(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        let Some(cluster) = known.rings().map(|rings| rings.cluster) else { return };
+        // A suspected node may already be on the other side.
+        let is_alive = |member: &Member| member.liveness == Liveness::Alive;
+        let in_minority = !known.has_majority(is_alive);
+        self.authority.leases().set_in_minority(in_minority);
+        // A node that has served, and catches up now, may have just come over from the other side.
+        let is_on_own_side = |info: &NodeInfo| {
+            info.serves_since == 0 || Capability::of(info.state) == Capability::Executes
+        };
+        let has_majority = known.lifecycle().executes()
+            && known.has_majority(|member| {
+                is_alive(member) && member.current_info().is_some_and(is_on_own_side)
+            });
+        let claim = PartitionClaim { cluster, has_majority };
+        if self.claim != claim {
+            self.claim = claim;
+            out.push(ControlEffect::Claim(claim));
+        }
+    }
+
+    pub(crate) fn publish(&self, view: ClusterView, known: &Knowledge) {
+        // Leases that the new view does not need may have run out. A worker that still has the old
+        // view must not use mirrors from before that.
+        self.mirrors.invalidate_all();
+        self.authority.leases().set_required(&view, known.me(), self.clock.now());
+        self.view.publish(with_unknown_peers(view, known));
+        // Other nodes may execute for some keys from now on, and announce no changes of what this one
+        // has read.
+        self.mirrors.invalidate_all();
+        self.watch.announce(ChangeNotice::All, self.clock.now());
+    }
+
+    /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
+    /// clients, and raise the load just when a node is slow.
+    pub(crate) fn publish_suspicions(&mut self, known: &Knowledge, out: &mut EffectQueue) {
+        self.update_partition_claim(known, out);
+    }
+}
+
+/// Extends the view of a joining node, so that it accepts copies from all nodes not known to be down.
+///
+/// A node that gossip has not reported yet may know this one already. Then it counts this node among
+/// the owners as soon as both are linked, and sends it copies. If this node refused a copy, the
+/// client's write would fail. If the sender did not count it yet, fewer nodes would have the writes
+/// that are acknowledged until then. Accepting is safe: a joining node is not a primary, and it still
+/// has the copies when it serves. Nodes that gossip has reported are judged by that report.
+fn with_unknown_peers(view: ClusterView, known: &Knowledge) -> ClusterView {
+    // Once it has forgotten a member, this node no longer knows which nodes are down.
+    if known.info().state == NodeState::Joining && !known.membership().has_forgotten_any() {
+        view.accept_unknown_nodes(known.members())
+    } else {
+        view
+    }
+}

@@ -1,0 +1,194 @@
+//! Compares the digests of slots with another node. Equal digests prove that both nodes have the
+//! same items, so only the differing slots have to be listed.
+//!
+//! **Why equal digests prove it.** The other node reads its digest first. This node reads its own
+//! digest when the answer arrives. A digest follows each change at once, under the lock of the key,
+//! and combines all keys of the slot. So if both are equal, each item that is here at the second
+//! moment was there at the first, in the same version. Since then only something newer can have
+//! replaced it.
+//!
+//! A write that is being executed at that moment may be in neither digest. Its primary sends the
+//! copies to all owners, or marks the slot stale, as for every write. Such a mark is newer than the
+//! marks that are being compared, so it survives the comparison.
+//!
+//! Different digests prove nothing, and they do not have to. A copy in flight makes two digests
+//! differ for a moment, which costs a list of one slot.
+//!
+//! **What a digest does not cover.** Tombstones are not covered, because each node drops them by
+//! its own clock: they are always listed. A change of expiry is not covered, because it has no
+//! version of its own. Two different slots have equal 64-bit digests by accident once in 10^19 slots.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::CallOutcome;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Marks, SyncCounters, SyncReason, SyncScope};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_wire::SYNC_ENTRIES_MAX;
+use std::mem;
+
+/// Maximum digest requests to one node at a time. A ring of 2^20 slots takes 16 round trips.
+const COMPARES_MAX: usize = 16;
+
+/// Asks another node for its digests of some slots, and compares them with this node's.
+#[derive(Debug)]
+pub(crate) struct DigestComparison {
+    to: NodeId,
+    /// Slots to ask for, taken from the end.
+    remaining: Vec<u32>,
+    in_flight: Vec<(Vec<u32>, Answers)>,
+    scope: SyncScope,
+}
+
+/// The progress of a comparison.
+#[derive(Debug)]
+pub(crate) enum ComparisonState {
+    UnderWay,
+    Over(SyncScope),
+    /// The other node did not answer, so the result is unknown.
+    Lost,
+}
+
+impl DigestComparison {
+    pub(crate) fn begin(to: NodeId, marks: Marks, reason: SyncReason) -> Self {
+        let remaining = marks.slots.iter().collect();
+        let scope = SyncScope { reason, slots: marks.slots, differing: marks.missed };
+        Self { to, remaining, in_flight: Vec::new(), scope }
+    }
+
+    /// Continues the comparison.
+    pub(crate) fn step(
+        &mut self,
+        store: &Store,
+        counters: &SyncCounters,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> ComparisonState {
+        for (slots, call) in mem::take(&mut self.in_flight) {
+            match call.take() {
+                None => self.in_flight.push((slots, call)),
+                Some(CallOutcome::Answered(digests)) if digests.len() == 8 * slots.len() => {
+                    self.compare(store, &slots, &digests);
+                }
+                Some(_) => return ComparisonState::Lost,
+            }
+        }
+        while self.in_flight.len() < COMPARES_MAX && !self.remaining.is_empty() {
+            let from = self.remaining.len().saturating_sub(SYNC_ENTRIES_MAX);
+            let slots = self.remaining.split_off(from);
+            let bytes = slots.iter().flat_map(|slot| slot.to_le_bytes()).collect();
+            let answers = out.call(vec![self.to], ControlCall::CompareDigests(bytes), now);
+            self.in_flight.push((slots, answers));
+        }
+        if !self.in_flight.is_empty() {
+            return ComparisonState::UnderWay;
+        }
+        let SyncScope { slots, differing, .. } = &self.scope;
+        counters.count_compared(slots.len(), differing.len());
+        ComparisonState::Over(mem::take(&mut self.scope))
+    }
+
+    fn compare(&mut self, store: &Store, slots: &[u32], digests: &[u8]) {
+        let digests = digests.as_chunks().0.iter().map(|digest| u64::from_le_bytes(*digest));
+        for (&slot, theirs) in slots.iter().zip(digests) {
+            if store.digest(slot as usize) != Some(theirs) {
+                self.scope.differing.insert(slot);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_links::Link;
+    use ringcached_replication::testing::{START_MS, parts_of};
+    use ringcached_replication::{ReplicationParts, Worker};
+    use ringcached_wire::{Frames, Message};
+    use std::rc::Rc;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    const OTHER: NodeId = NodeId(2);
+    const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
+
+    /// An empty node that compares some slots, and has marked the first of them as missed.
+    struct Scene {
+        parts: Arc<ReplicationParts>,
+        worker: Rc<Worker>,
+        link: Arc<Link>,
+        comparison: DigestComparison,
+    }
+
+    impl Scene {
+        fn of(slots: u32) -> Self {
+            let parts = parts_of(&[NodeId(1), OTHER], &Arc::new(AtomicU64::new(START_MS)));
+            let link = Arc::new(Link::detached(OTHER, 1, 1 << 24, || {}));
+            parts.peers.linked(&link);
+            let marks = Marks { slots: (0..slots).collect(), missed: (0..1).collect() };
+            let comparison = DigestComparison::begin(OTHER, marks, SyncReason::Stale);
+            let mut scene = Self { worker: Worker::new(&parts, 0), parts, link, comparison };
+            assert!(matches!(scene.step(), ComparisonState::UnderWay));
+            scene
+        }
+
+        fn step(&mut self) -> ComparisonState {
+            let mut out = EffectQueue::default();
+            let state = self.comparison.step(
+                &self.parts.store,
+                &self.parts.repairs.sync_counters,
+                NOW,
+                &mut out,
+            );
+            while let Some(transmit) = out.pop_transmit() {
+                transmit.send(&self.parts.peers);
+            }
+            state
+        }
+
+        /// Answers the requests so far, and returns their number.
+        fn answer(&self, digests: impl Fn(u32) -> Option<u64>) -> usize {
+            let mut frames = Frames::new(1 << 24);
+            frames.push(&self.link.take_outgoing());
+            let mut requests = 0;
+            while let Some(frame) = frames.next_frame().unwrap() {
+                let Ok(Message::CompareDigests(compare)) = Message::decode(frame) else { panic!() };
+                let slots = compare.slots.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it));
+                let bytes = slots.filter_map(&digests).flat_map(u64::to_le_bytes).collect();
+                let outcome = CallOutcome::Answered(bytes);
+                self.worker.rpc().answered(&self.link, compare.call, outcome, NOW);
+                requests += 1;
+            }
+            requests
+        }
+    }
+
+    #[test]
+    fn slots_differ_by_their_digests_or_by_a_missed_write() {
+        let slots = 2 * SYNC_ENTRIES_MAX as u32;
+        let mut scene = Scene::of(slots);
+        assert_eq!(scene.answer(|slot| Some((slot == 7).into())), 2);
+        let ComparisonState::Over(scope) = scene.step() else { panic!() };
+        assert_eq!(scope.differing.iter().collect::<Vec<_>>(), [0, 7]);
+        assert_eq!(scope.slots.len(), slots);
+    }
+
+    #[test]
+    fn only_some_requests_are_in_flight_at_a_time() {
+        let mut scene = Scene::of((COMPARES_MAX * SYNC_ENTRIES_MAX) as u32 + 1);
+        assert_eq!(scene.answer(|_| Some(0)), COMPARES_MAX);
+        assert!(matches!(scene.step(), ComparisonState::UnderWay));
+        assert_eq!(scene.answer(|_| Some(0)), 1);
+    }
+
+    #[test]
+    fn an_invalid_answer_or_a_broken_link_loses_the_comparison() {
+        let mut scene = Scene::of(10);
+        scene.answer(|slot| (slot != 3).then_some(0));
+        assert!(matches!(scene.step(), ComparisonState::Lost));
+        let mut scene = Scene::of(10);
+        scene.parts.peers.unlinked(&scene.link);
+        assert!(matches!(scene.step(), ComparisonState::Lost));
+    }
+}

@@ -1,0 +1,262 @@
+//! Decides when slots are synced, and tells nodes that they have caught up.
+//!
+//! A sync begins when a node joins or returns, when it becomes an owner, when a copy did not reach
+//! it, and from time to time without any of these reasons.
+
+use super::digests::{ComparisonState, DigestComparison};
+use crate::effects::EffectQueue;
+use crate::transmit::ControlNotice;
+use ringcached_calls::{InfoVersion, OverviewCell, Peers};
+use ringcached_cluster::Members;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{
+    CheckState, Marks, Repairs, Router, SyncReason, SyncScope, TransferOutcome, encode_floors_since,
+};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The shortest pause between two periodic checks.
+const CHECK_PAUSE: Duration = Duration::from_secs(240);
+
+/// The pause is at least this many times as long as the last check took. Full owners evict different
+/// items, so nearly all their slots differ, and a check lists everything.
+const CHECK_PAUSE_FACTOR: u32 = 50;
+
+/// The pause after a check that had to give way to a more urgent transfer.
+const INTERRUPTED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Starts the slot syncs of this node. Belongs to the control thread.
+pub(crate) struct SlotSync {
+    router: Rc<Router>,
+    store: Arc<Store>,
+    peers: Arc<Peers>,
+    repairs: Arc<Repairs>,
+    overviews: Arc<OverviewCell>,
+    clock: Arc<Clock>,
+    /// Nodes with stale slots whose digests are being compared.
+    comparisons: BTreeMap<NodeId, DigestComparison>,
+    /// Nodes that wait for the message that they are synced, with the version of their announced
+    /// info and the ring by which they own their slots.
+    to_notify: BTreeMap<NodeId, (InfoVersion, u64)>,
+    check: PeriodicCheck,
+    /// Whether the copies may have come apart since the last check began.
+    is_check_wanted: bool,
+}
+
+/// The progress of the periodic check (anti-entropy).
+enum PeriodicCheck {
+    DueAt(Timestamp),
+    Comparing {
+        remaining: Vec<(NodeId, Marks)>,
+        running: Option<(NodeId, DigestComparison)>,
+        differing: BTreeMap<NodeId, SyncScope>,
+    },
+    Listing {
+        since: Timestamp,
+    },
+}
+
+impl fmt::Debug for SlotSync {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SlotSync").field("to_notify", &self.to_notify).finish_non_exhaustive()
+    }
+}
+
+impl SlotSync {
+    pub(crate) fn new(
+        router: &Rc<Router>,
+        store: &Arc<Store>,
+        peers: &Arc<Peers>,
+        repairs: &Arc<Repairs>,
+        overviews: &Arc<OverviewCell>,
+        clock: &Arc<Clock>,
+        now: Timestamp,
+    ) -> Self {
+        let check = PeriodicCheck::DueAt(now + CHECK_PAUSE);
+        Self {
+            router: Rc::clone(router),
+            store: Arc::clone(store),
+            peers: Arc::clone(peers),
+            repairs: Arc::clone(repairs),
+            overviews: Arc::clone(overviews),
+            clock: Arc::clone(clock),
+            comparisons: BTreeMap::new(),
+            to_notify: BTreeMap::new(),
+            check,
+            is_check_wanted: false,
+        }
+    }
+
+    /// Syncs a node that has joined or returned: it may lack anything that it owns by `ring`.
+    pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
+        // Slots that the node is only about to own are transferred by the plan of the ring change,
+        // each from one owner.
+        self.schedule_sync(node, self.router.slots_of(node));
+        self.to_notify.insert(node, (announced, ring));
+    }
+
+    /// Syncs these slots of a node, as far as they differ.
+    pub(crate) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
+        // The digests so far may come from an earlier generation.
+        self.stop_comparison(node);
+        self.repairs.stale.mark(node, slots);
+    }
+
+    fn stop_comparison(&mut self, node: NodeId) {
+        if self.comparisons.remove(&node).is_some() {
+            let now = self.clock.now();
+            self.repairs.stale.end_sync(node, TransferOutcome::Lost, now);
+        }
+    }
+
+    /// Brings the next periodic check forward, because the last writes of a failed primary may have
+    /// reached only some of the other owners.
+    pub(crate) fn check_soon(&mut self) {
+        self.is_check_wanted = true;
+    }
+
+    /// Handles a repeated join of a node. If a sync for this generation and ring is already in progress,
+    /// only the announced node info is updated, because the node has lost nothing since. Returns
+    /// whether that is the case.
+    pub(crate) fn update_repeated_join(
+        &mut self,
+        node: NodeId,
+        announced: InfoVersion,
+        ring: u64,
+    ) -> bool {
+        let Some((known, begun_by)) = self.to_notify.get_mut(&node) else { return false };
+        let is_same = known.generation == announced.generation && *begun_by == ring;
+        if is_same {
+            *known = announced.max(*known);
+        }
+        is_same
+    }
+
+    /// Forgets a node that is no longer a member.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.to_notify.remove(&node);
+        self.stop_comparison(node);
+    }
+
+    /// Whether no node is known to lack anything.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.to_notify.is_empty() && self.repairs.stale.are_all_synced()
+    }
+
+    /// Continues all syncs of stale slots, and starts those that are due.
+    pub(crate) fn step(
+        &mut self,
+        takes_values: &dyn Fn(NodeId) -> bool,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let router = &self.router;
+        for to in self.repairs.stale.due(now) {
+            if !self.peers.is_linked(to) || !router.is_live(to) || !takes_values(to) {
+                continue;
+            }
+            let marks = self.repairs.stale.begin_sync(to);
+            if self.store.stats().items > 0 {
+                self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
+            } else {
+                // An empty node has nothing to compare, but may have tombstones .
+                self.repairs.transfers.request(to, SyncScope::all_of(marks.slots));
+            }
+        }
+        self.comparisons.retain(|&to, comparison| {
+            match comparison.step(&self.store, &self.repairs.sync_counters, now, out) {
+                ComparisonState::UnderWay => return true,
+                ComparisonState::Over(scope) => self.repairs.transfers.request(to, scope),
+                ComparisonState::Lost => {
+                    self.repairs.stale.end_sync(to, TransferOutcome::Lost, now)
+                }
+            }
+            false
+        });
+    }
+
+    /// Continues the periodic check. It runs only while this node serves and no ring changes.
+    pub(crate) fn step_check(&mut self, is_settled: bool, now: Timestamp, out: &mut EffectQueue) {
+        let transfers = &self.repairs.transfers;
+        match &mut self.check {
+            PeriodicCheck::DueAt(at) if (now >= *at || self.is_check_wanted) && is_settled => {
+                self.is_check_wanted = false;
+                let marks = |(node, slots)| (node, Marks { slots, ..Marks::default() });
+                let remaining = self.router.shared_slots().into_iter().map(marks).collect();
+                let differing = BTreeMap::new();
+                self.check = PeriodicCheck::Comparing { remaining, running: None, differing };
+            }
+            PeriodicCheck::Comparing { .. } if !is_settled => {
+                self.check = PeriodicCheck::DueAt(now);
+            }
+            PeriodicCheck::Comparing { running: running @ Some(_), differing, .. } => {
+                running.take_if(|(node, comparison)| {
+                    match comparison.step(&self.store, &self.repairs.sync_counters, now, out) {
+                        ComparisonState::UnderWay => false,
+                        ComparisonState::Over(scope) if !scope.differing.is_empty() => {
+                            differing.insert(*node, scope);
+                            true
+                        }
+                        ComparisonState::Over(_) | ComparisonState::Lost => true,
+                    }
+                });
+            }
+            PeriodicCheck::Comparing { remaining, running, differing } => {
+                if let Some((node, marks)) = remaining.pop() {
+                    *running =
+                        Some((node, DigestComparison::begin(node, marks, SyncReason::Periodic)));
+                } else {
+                    transfers.request_check(std::mem::take(differing));
+                    self.check = PeriodicCheck::Listing { since: now };
+                }
+            }
+            PeriodicCheck::Listing { since } => {
+                let pause = match transfers.check_state() {
+                    CheckState::Running => return,
+                    CheckState::Done => CHECK_PAUSE.max(now.since(*since) * CHECK_PAUSE_FACTOR),
+                    CheckState::Interrupted => INTERRUPTED_PAUSE,
+                };
+                self.check = PeriodicCheck::DueAt(now + pause);
+            }
+            PeriodicCheck::DueAt(_) => {}
+        }
+    }
+
+    /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
+    pub(crate) fn notify_synced(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        let router = &self.router;
+        let floor = self.store.flush_floor(now);
+        self.to_notify.retain(|&node, &mut (announced, ring)| {
+            let is_reachable = self.peers.is_linked(node) && router.is_live(node);
+            let is_due = is_reachable && self.repairs.stale.is_synced(node);
+            if is_due {
+                // If it is lost, the node announces again that it joins.
+                let overview = self.overviews.last();
+                let own_sequence = overview.info.as_ref().map_or(0, |info| info.sequence);
+                let live = encode_live_nodes(&overview.members, node);
+                let prefix_flushes = encode_floors_since(&self.store, 0);
+                let done = ControlNotice::SyncDone {
+                    announced,
+                    ring,
+                    floor,
+                    own_sequence,
+                    live,
+                    prefix_flushes,
+                };
+                out.tell(vec![node], done);
+            }
+            !is_due
+        });
+    }
+}
+
+fn encode_live_nodes(members: &Members, except: NodeId) -> Vec<u8> {
+    let live = members.iter().filter(|(_, member)| member.is_live() && member.is_compatible());
+    live.filter(|&(node, _)| node != except).flat_map(|(node, _)| node.0.to_le_bytes()).collect()
+}

@@ -1,0 +1,246 @@
+//! The controller's messages to other nodes, and the one place that writes them to links. Nothing in
+//! here decides whether a message is sent.
+
+use ringcached_calls::{CallOutcome, Completion, InfoVersion, Peers, acknowledge, respond};
+use ringcached_cluster::RingVersion;
+use ringcached_cluster::epochs::{EpochId, RunId};
+use ringcached_links::Link;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::NodeId;
+use ringcached_wire::{
+    Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, KeepJournal, LeaseRequest,
+    Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe, PhaseApplied, ReadLease,
+    RecentReads, SyncDone,
+};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// A message that the controller has for other nodes. Its caller has to [send](Self::send) it.
+#[derive(Debug)]
+#[must_use]
+pub struct Transmit(Outgoing);
+
+#[derive(Debug)]
+enum Outgoing {
+    Reply(Arc<Link>, ControlReply),
+    Call { to: Vec<NodeId>, call: ControlCall, at: Timestamp, answers: Answers },
+    Notice(Vec<NodeId>, ControlNotice),
+}
+
+/// A message for one link, which gets no answer.
+#[derive(Debug)]
+pub enum ControlReply {
+    /// Accepts the call with this number.
+    Accept(u32),
+    /// Refuses the call with this number.
+    Refuse(u32),
+    /// Grants the lease that the call with this number asks for, reads included.
+    GrantReadLease(u32),
+    /// Corrects a coordinator that is behind, with the encoded ring of this node.
+    NewerRing(Vec<u8>),
+    PhaseApplied(RingVersion),
+}
+
+/// A message that its receivers answer.
+#[derive(Debug)]
+pub enum ControlCall {
+    /// The encoded info of this node.
+    Announce(Vec<u8>),
+    /// An encoded ring. It is large, so all calls of a phase share it.
+    ApplyPhase(Rc<[u8]>),
+    /// An encoded list of floors.
+    Flush(Vec<u8>),
+    /// Tests whether a packet with this padding gets through.
+    PathProbe(&'static [u8]),
+    LeaseRequest {
+        term_ms: u32,
+        wants_reads: bool,
+    },
+    RevokeReadLease,
+    /// The encoded slots whose digests are wanted.
+    CompareDigests(Vec<u8>),
+    KeepJournal {
+        epoch: EpochId,
+        keeper: RunId,
+        hashes: Vec<u8>,
+    },
+    HandOverOutbox(OutboxEntries),
+    CloseOutbox(OutboxReport),
+}
+
+/// A message that gets no answer, and may be lost.
+#[derive(Debug)]
+pub(crate) enum ControlNotice {
+    Clocks(Clocks),
+    /// An encoded report.
+    Epochs(Vec<u8>),
+    /// Asks for the namespaces with this fingerprint.
+    NamespacesWanted(u64),
+    /// The encoded hashes of keys that were read here.
+    RecentReads(Vec<u8>),
+    /// The encoded hashes of hot items whose replicas are missing here.
+    Refill(Vec<u8>),
+    /// This node has sent the receiver everything that it lacked when it announced this info, in the
+    /// slots that it owns by this ring. `live` holds the encoded IDs of the other live nodes.
+    SyncDone {
+        announced: InfoVersion,
+        ring: u64,
+        floor: Version,
+        own_sequence: u64,
+        live: Vec<u8>,
+        prefix_flushes: Vec<u8>,
+    },
+}
+
+/// The answers to a call. A call that has not been sent yet counts as unanswered.
+#[derive(Clone, Debug)]
+pub struct Answers(Arc<Completion>);
+
+impl Transmit {
+    pub fn reply(link: &Arc<Link>, reply: ControlReply) -> Self {
+        Self(Outgoing::Reply(Arc::clone(link), reply))
+    }
+
+    pub fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
+        let answers = Answers(Arc::new(Completion::for_all(to.len())));
+        (Self(Outgoing::Call { to, call, at, answers: answers.clone() }), answers)
+    }
+
+    pub(crate) fn notice(to: Vec<NodeId>, notice: ControlNotice) -> Self {
+        Self(Outgoing::Notice(to, notice))
+    }
+
+    /// Writes the message to the links of the node whose controller it comes from.
+    pub fn send(self, peers: &Peers) {
+        match self.0 {
+            Outgoing::Reply(link, reply) => reply.send(&link),
+            Outgoing::Call { to, call, at, answers } => {
+                peers.send_calls(&answers.0, &to, at, |number| call.message(number));
+            }
+            Outgoing::Notice(to, notice) => {
+                for node in to {
+                    notice.send(peers, node);
+                }
+            }
+        }
+    }
+
+    /// Answers a call in place of its only receiver.
+    #[cfg(test)]
+    pub fn answer(self, answer: impl FnOnce(NodeId, &ControlCall) -> CallOutcome) {
+        let Outgoing::Call { to, call, answers, .. } = self.0 else { panic!("it is no call") };
+        answers.0.answer(0, answer(to[0], &call));
+    }
+}
+
+impl ControlReply {
+    fn send(self, link: &Link) {
+        match self {
+            Self::Accept(call) => acknowledge(link, call, true),
+            Self::Refuse(call) => acknowledge(link, call, false),
+            Self::GrantReadLease(call) => respond(link, &Message::ReadLease(ReadLease { call })),
+            Self::NewerRing(rings) => {
+                respond(link, &Message::ApplyPhase(ApplyPhase { call: None, rings: &rings }));
+            }
+            Self::PhaseApplied(RingVersion { coordinator_epoch, coordinator, ring_epoch }) => {
+                let coordinator = coordinator.0;
+                let applied = PhaseApplied { coordinator_epoch, coordinator, ring_epoch };
+                respond(link, &Message::PhaseApplied(applied));
+            }
+        }
+    }
+}
+
+impl ControlCall {
+    fn message(&self, call: u32) -> Message<'_> {
+        match self {
+            Self::Announce(info) => Message::Announce(Announce { call, info }),
+            Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
+            Self::Flush(floors) => Message::Flush(Flush { call, floors, proposal: None }),
+            Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
+            &Self::LeaseRequest { term_ms, wants_reads } => {
+                Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })
+            }
+            Self::HandOverOutbox(entries) => {
+                Message::HandOverOutbox(HandOverOutbox { call, entries: entries.clone() })
+            }
+            Self::CloseOutbox(report) => {
+                Message::OutboxReport(OutboxReport { call: Some(call), ..report.clone() })
+            }
+            Self::KeepJournal { epoch, keeper, hashes } => Message::KeepJournal(KeepJournal {
+                call,
+                writer_started: epoch.writer.started,
+                keeper_started: keeper.started,
+                number: epoch.number,
+                hashes,
+            }),
+            Self::RevokeReadLease => Message::RevokeReadLease(ReadLease { call }),
+            Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
+        }
+    }
+}
+
+impl ControlNotice {
+    fn send(&self, peers: &Peers, to: NodeId) {
+        match *self {
+            Self::Epochs(ref report) => peers.tell(to, &Message::Epochs(report)),
+            Self::Clocks(clocks) => peers.tell(to, &Message::Clocks(clocks)),
+            Self::NamespacesWanted(fingerprint) => {
+                peers.tell(to, &Message::Namespaces(NamespacesNotice::Wanted(fingerprint)));
+            }
+            Self::Refill(ref hashes) => peers.tell(to, &Message::Refill(RecentReads { hashes })),
+            Self::RecentReads(ref hashes) => {
+                peers.tell(to, &Message::RecentReads(RecentReads { hashes }));
+            }
+            Self::SyncDone {
+                announced,
+                ring,
+                floor,
+                own_sequence,
+                ref live,
+                ref prefix_flushes,
+            } => {
+                let InfoVersion { generation, sequence } = announced;
+                let done = SyncDone {
+                    floor: floor.0,
+                    generation,
+                    sequence,
+                    ring,
+                    own_sequence,
+                    live,
+                    prefix_flushes,
+                };
+                peers.tell(to, &Message::SyncDone(done));
+            }
+        }
+    }
+}
+
+impl Answers {
+    /// Stands for a call that is not needed.
+    pub(crate) fn accepted() -> Self {
+        let completion = Completion::for_all(1);
+        completion.answer(0, CallOutcome::Accepted);
+        Self(Arc::new(completion))
+    }
+
+    /// Whether every receiver has answered, or its call has failed.
+    pub fn is_complete(&self) -> bool {
+        self.0.is_complete()
+    }
+
+    /// Whether the only receiver has accepted the call.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.0.succeeded(0)
+    }
+
+    /// Whether all receivers that are still live have accepted the call.
+    pub(crate) fn are_all_met(&self) -> bool {
+        self.0.all_met()
+    }
+
+    /// Takes the outcome of the call to the only receiver, if it has ended.
+    pub fn take(&self) -> Option<CallOutcome> {
+        self.0.take(0)
+    }
+}

@@ -1,0 +1,67 @@
+//! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
+
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::transmit::ControlNotice;
+use ringcached_calls::Peers;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::ClusterClock;
+use ringcached_report::CLOCK_OFF_MS;
+use ringcached_ring::NodeId;
+use std::sync::Arc;
+
+/// Milliseconds between two messages by which nodes compare their wall clocks.
+const CLOCK_SEND_MS: u64 = 10_000;
+
+/// The number of checks in a row after which a wrong clock is logged. A single message may just
+/// have been late.
+const LOG_AT: u8 = 2;
+
+/// Compares this machine's clock with those of the other nodes.
+#[derive(Debug)]
+pub(crate) struct ClockWatch {
+    cluster_clock: ClusterClock,
+    peers: Arc<Peers>,
+    me: NodeId,
+    /// When this node next sends its peers the time of its machine's clock.
+    next_report_at: Timestamp,
+    /// How many checks in a row found this machine's clock wrong.
+    wrong_checks: u8,
+}
+
+impl ClockWatch {
+    pub(crate) fn new(
+        me: NodeId,
+        cluster_clock: &ClusterClock,
+        peers: &Arc<Peers>,
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            me,
+            cluster_clock: cluster_clock.clone(),
+            peers: Arc::clone(peers),
+            next_report_at: now,
+            wrong_checks: 0,
+        }
+    }
+
+    pub(crate) fn advance(&mut self, others: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
+        if now >= self.next_report_at {
+            self.next_report_at = now.after_ms(CLOCK_SEND_MS);
+            out.tell(others.to_vec(), ControlNotice::Clocks(self.cluster_clock.clocks()));
+            self.check_wall_clock(out);
+        }
+    }
+
+    fn check_wall_clock(&mut self, out: &mut EffectQueue) {
+        let clocks = self.peers.wall_clocks().ahead_ms(self.me);
+        let ahead_ms = clocks.get(&self.me).copied().unwrap_or_default();
+        let is_wrong = ahead_ms.unsigned_abs() >= CLOCK_OFF_MS;
+        let before = self.wrong_checks;
+        self.wrong_checks = if is_wrong { LOG_AT.min(before + 1) } else { 0 };
+        if before < LOG_AT && self.wrong_checks == LOG_AT {
+            out.push(ControlEffect::LogClock(Some(ahead_ms)));
+        } else if !is_wrong && before == LOG_AT {
+            out.push(ControlEffect::LogClock(None));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Passes the floors of prefixes on to every live node, until it has acknowledged them.
+//!
+//! They are too large for the node info, which does this for a flush of all items. Every node passes on
+//! all that it learns, so a flush that has reached one of them outlasts lost messages, a partition
+//! and the death of the node that began it.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::Peers;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::encode_floors_since;
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The pause between two calls to one node, however often clients flush.
+const PAUSE_MS: u64 = 1000;
+
+/// Knows which floors each live node has.
+#[derive(Debug)]
+pub(crate) struct FloorSpreader {
+    progress: BTreeMap<NodeId, SpreadProgress>,
+    store: Arc<Store>,
+    peers: Arc<Peers>,
+    clock: Arc<Clock>,
+}
+
+/// How far one node has got, by the store's count of prefix flushes.
+#[derive(Debug, Default)]
+struct SpreadProgress {
+    acknowledged: u64,
+    sent: Option<(u64, Answers)>,
+    next_call_at: Timestamp,
+}
+
+impl SpreadProgress {
+    fn call(&mut self, store: &Store, node: NodeId, now: Timestamp, out: &mut EffectQueue) {
+        let count = store.prefix_flushes();
+        let call = ControlCall::Flush(encode_floors_since(store, self.acknowledged));
+        self.sent = Some((count, out.call(vec![node], call, now)));
+        self.next_call_at = now.after_ms(PAUSE_MS);
+    }
+}
+
+impl FloorSpreader {
+    pub(crate) fn new(store: &Arc<Store>, peers: &Arc<Peers>, clock: &Arc<Clock>) -> Self {
+        Self {
+            progress: BTreeMap::new(),
+            store: Arc::clone(store),
+            peers: Arc::clone(peers),
+            clock: Arc::clone(clock),
+        }
+    }
+
+    /// Sends all floors as the first call on a new link. After a partition, they have to be there
+    /// before the reads that this node forwards.
+    pub(crate) fn start_over(&mut self, node: NodeId, out: &mut EffectQueue) {
+        if self.store.prefix_flushes() > 0 {
+            let mut progress = SpreadProgress::default();
+            progress.call(&self.store, node, self.clock.now(), out);
+            self.progress.insert(node, progress);
+        }
+    }
+
+    pub(crate) fn advance(
+        &mut self,
+        live_others: &[NodeId],
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let count = self.store.prefix_flushes();
+        if count == 0 {
+            return;
+        }
+        if self.progress.len() > live_others.len() {
+            self.progress.retain(|node, _| live_others.contains(node));
+        }
+        for &node in live_others {
+            let progress = self.progress.entry(node).or_default();
+            if let Some((sent, answers)) = progress.sent.take_if(|(_, it)| it.is_complete())
+                && answers.is_accepted()
+            {
+                progress.acknowledged = sent;
+            }
+            let is_due = progress.sent.is_none() && now >= progress.next_call_at;
+            if progress.acknowledged < count && is_due && self.peers.is_linked(node) {
+                progress.call(&self.store, node, self.clock.now(), out);
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Gets the namespaces that the ring names, and keeps the store and the replicas in line
+//! with the copies that they ask for.
+
+use crate::effects::EffectQueue;
+use crate::reconciler::Reconciler;
+use crate::transmit::ControlNotice;
+use ringcached_cluster::Primaries;
+use ringcached_namespace::NamespaceTable;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Namespaces, SharedView};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use std::sync::Arc;
+
+/// Milliseconds between two requests for the definitions. The second only makes up for lost messages.
+const ASK_AGAIN_MS: u64 = 250;
+
+/// What this node has last done about its namespaces.
+#[derive(Debug)]
+pub(crate) struct NamespaceWatch {
+    me: NodeId,
+    store: Arc<Store>,
+    view: SharedView,
+    namespaces: Arc<Namespaces>,
+    next_request_at: Timestamp,
+    table: Arc<NamespaceTable>,
+    /// The fingerprint of the view from which the store knows its replica slots, if it needs them.
+    roles_from: Option<u64>,
+}
+
+impl NamespaceWatch {
+    pub(crate) fn new(
+        me: NodeId,
+        store: &Arc<Store>,
+        view: &SharedView,
+        namespaces: &Arc<Namespaces>,
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            next_request_at: now,
+            table: namespaces.table(),
+            me,
+            store: Arc::clone(store),
+            view: view.clone(),
+            namespaces: Arc::clone(namespaces),
+            roles_from: None,
+        }
+    }
+
+    pub(crate) fn advance(
+        &mut self,
+        reconciler: &mut Reconciler,
+        others: &[NodeId],
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
+        let me = self.me;
+        if let Some(wanted) = reconciler.known().rings().map(|rings| rings.settings().namespaces)
+            && !self.namespaces.follow(&self.store, wanted)
+            && now >= self.next_request_at
+        {
+            out.tell(others.to_vec(), ControlNotice::NamespacesWanted(wanted));
+            self.next_request_at = now.after_ms(ASK_AGAIN_MS);
+        }
+        let table = self.namespaces.table();
+        let mut reader = self.view.reader();
+        let view = reader.view();
+        let roles_from = (!table.is_fully_replicated()).then(|| view.fingerprint());
+        if roles_from != self.roles_from {
+            let slots = roles_from.map(|_| Primaries::of(view).replica_slots(me).collect());
+            self.store.set_replica_slots(slots.unwrap_or_default());
+            self.roles_from = roles_from;
+        }
+        if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {
+            reconciler.transfer(Primaries::of(view).replicas(me));
+        }
+        self.table = table;
+    }
+}

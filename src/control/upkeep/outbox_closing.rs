@@ -1,0 +1,99 @@
+//! The last step of a shutdown: the node hands its undelivered invalidations over to the others, and
+//! tells them all what has become of its outbox.
+
+use crate::effects::EffectQueue;
+use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::Peers;
+use ringcached_protocol::item::Timestamp;
+use ringcached_remotes::Remotes;
+use ringcached_replication::ClusterClock;
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Clock;
+use ringcached_wire::{OutboxReport, OutboxState};
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time after which no further entries are handed over. A full queue takes a fraction of it.
+const HAND_OVER_MAX: Duration = Duration::from_secs(10);
+
+/// An outbox that is being closed.
+pub(crate) struct OutboxClosing {
+    remotes: Arc<Remotes>,
+    peers: Arc<Peers>,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+    /// They take turns, so that no queue overflows. One that fails is not asked again.
+    heirs: VecDeque<NodeId>,
+    until: Timestamp,
+    portion: Option<SentPortion>,
+    has_handed_over: bool,
+    last_report: Option<Answers>,
+}
+
+struct SentPortion {
+    heir: NodeId,
+    target: u64,
+    last_entry: u64,
+    answers: Answers,
+}
+
+impl OutboxClosing {
+    /// Call it once the node executes nothing any more.
+    pub(crate) fn begin(
+        remotes: &Arc<Remotes>,
+        peers: &Arc<Peers>,
+        clock: &Arc<Clock>,
+        cluster_clock: &ClusterClock,
+        live: &[NodeId],
+    ) -> Self {
+        Self {
+            remotes: Arc::clone(remotes),
+            peers: Arc::clone(peers),
+            clock: Arc::clone(clock),
+            cluster_clock: cluster_clock.clone(),
+            heirs: remotes.close(live, cluster_clock.now()).into(),
+            until: clock.now() + HAND_OVER_MAX,
+            portion: None,
+            has_handed_over: false,
+            last_report: None,
+        }
+    }
+
+    /// Continues, and returns whether the node may end.
+    pub(crate) fn poll(&mut self, out: &mut EffectQueue) -> bool {
+        if let Some(answers) = &self.last_report {
+            return answers.is_complete();
+        }
+        if let Some(sent) = self.portion.take_if(|sent| sent.answers.is_complete())
+            && sent.answers.is_accepted()
+        {
+            self.remotes.release(sent.target, sent.last_entry);
+            self.heirs.push_back(sent.heir);
+            self.has_handed_over = true;
+        }
+        if self.portion.is_none() {
+            self.send_next(out);
+        }
+        false
+    }
+
+    fn send_next(&mut self, out: &mut EffectQueue) {
+        let now = self.clock.now();
+        let state = match (self.remotes.next_portion(), self.heirs.pop_front()) {
+            (Some((entries, last_entry)), Some(heir)) if now < self.until => {
+                let target = entries.target;
+                let answers = out.call(vec![heir], ControlCall::HandOverOutbox(entries), now);
+                self.portion = Some(SentPortion { heir, target, last_entry, answers });
+                return;
+            }
+            (Some(_), _) => OutboxState::Kept,
+            (None, _) if self.has_handed_over => OutboxState::HandedOver,
+            (None, _) => OutboxState::Delivered,
+        };
+        // If all nodes stop at once, the last one to send this hears all others before their answers.
+        let report = OutboxReport { state, ..self.remotes.report(self.cluster_clock.now()) };
+        let peers = self.peers.all().iter().map(|peer| peer.node).collect();
+        self.last_report = Some(out.call(peers, ControlCall::CloseOutbox(report), now));
+    }
+}

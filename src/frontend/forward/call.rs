@@ -1,0 +1,148 @@
+//! One call that asks a node to execute some of a batch's requests. The node may be this one.
+
+use ringcached_calls::{CallOutcome, Completion, Replies};
+use ringcached_connections::Reserved;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::PendingReplies;
+use ringcached_ring::NodeId;
+use ringcached_wire::Role;
+use smallvec::SmallVec;
+use std::cell::{Cell, OnceCell, Ref, RefCell};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// Whom a call asks, and for what. Requests with the same target share a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CallTarget {
+    pub(super) node: NodeId,
+    pub(super) role: Role,
+    /// Reads have calls of their own, because the reply to a write waits for its replicas.
+    pub(super) only_reads: bool,
+}
+
+/// A call, from its first request until its last reply has been delivered.
+#[derive(Debug)]
+pub(super) struct ExecuteCall {
+    target: CallTarget,
+    /// The numbers of its requests within the batch.
+    requests: RefCell<SmallVec<[usize; 2]>>,
+    flight: RefCell<Flight>,
+    outcome: OnceCell<CallOutcome>,
+    room: RefCell<Option<Reserved>>,
+    patience: Cell<Patience>,
+}
+
+#[derive(Debug)]
+enum Flight {
+    /// The call is still taking requests, or has ended.
+    None,
+    Remote(Arc<Completion>),
+    Local(Box<PendingReplies>),
+}
+
+/// How much longer the reads in a call wait before other owners are asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// This node executes the call itself, or it has not been sent yet.
+    Unlimited,
+    /// The call was sent at this time.
+    Since(Timestamp),
+    Until(Timestamp),
+    Over,
+}
+
+impl ExecuteCall {
+    pub(super) fn new(target: CallTarget) -> Self {
+        Self {
+            target,
+            requests: RefCell::default(),
+            flight: RefCell::new(Flight::None),
+            outcome: OnceCell::new(),
+            room: RefCell::default(),
+            patience: Cell::new(Patience::Unlimited),
+        }
+    }
+
+    pub(super) fn target(&self) -> CallTarget {
+        self.target
+    }
+
+    pub(super) fn requests(&self) -> Ref<'_, [usize]> {
+        Ref::map(self.requests.borrow(), SmallVec::as_slice)
+    }
+
+    /// Adds the requests for one key.
+    pub(super) fn add(self: &Rc<Self>, numbers: impl Iterator<Item = usize>) -> Attempt {
+        let mut requests = self.requests.borrow_mut();
+        let first = requests.len();
+        requests.extend(numbers);
+        Attempt { call: Rc::clone(self), positions: first..requests.len() }
+    }
+
+    /// Notes that another node has been called. `room` is the memory for its reply.
+    pub(super) fn sent(&self, completion: Arc<Completion>, room: Option<Reserved>, at: Timestamp) {
+        self.patience.set(Patience::Since(at));
+        self.flight.replace(Flight::Remote(completion));
+        self.room.replace(room);
+    }
+
+    /// Notes that this node has executed the requests itself.
+    pub(super) fn executed(&self, pending: PendingReplies, room: Option<Reserved>) {
+        self.flight.replace(Flight::Local(Box::new(pending)));
+        self.room.replace(room);
+    }
+
+    /// How the call has ended, as of the last [`ExecuteCall::poll`].
+    pub(super) fn outcome(&self) -> Option<&CallOutcome> {
+        self.outcome.get()
+    }
+
+    /// How the call has ended. If it has not, `waker` is woken when it does.
+    pub(super) fn poll(&self, waker: &Waker) -> Option<&CallOutcome> {
+        let has_landed = match &*self.flight.borrow() {
+            Flight::None => false,
+            Flight::Remote(completion) => completion.is_over(waker),
+            Flight::Local(pending) => pending.is_over(waker),
+        };
+        if !has_landed {
+            return self.outcome();
+        }
+        let outcome = match self.flight.replace(Flight::None) {
+            Flight::Local(pending) => CallOutcome::Replied(Box::new(pending.into_replies())),
+            Flight::Remote(completion) => completion.take(0).unwrap_or(CallOutcome::Lost),
+            Flight::None => CallOutcome::Unsent,
+        };
+        if let Some(room) = &mut *self.room.borrow_mut() {
+            room.shrink_to(outcome.replies().map_or(0, Replies::value_bytes));
+        }
+        Some(self.outcome.get_or_init(|| outcome))
+    }
+
+    /// The replica that this node's own execution of the call is waiting for.
+    pub(super) fn awaited_replica(&self) -> Option<NodeId> {
+        match &*self.flight.borrow() {
+            Flight::Local(pending) => pending.copies()?.slowest_receiver(),
+            Flight::None | Flight::Remote(_) => None,
+        }
+    }
+
+    pub(super) fn patience(&self) -> Patience {
+        self.patience.get()
+    }
+
+    pub(super) fn set_patience(&self, patience: Patience) {
+        self.patience.set(patience);
+    }
+}
+
+/// The requests for one key within a call.
+#[derive(Clone, Debug)]
+pub(super) struct Attempt {
+    pub(super) call: Rc<ExecuteCall>,
+    pub(super) positions: Range<usize>,
+}
+
+/// The attempts for one key that run at the same time. Only reads have more than one.
+pub(super) type Attempts = SmallVec<[Attempt; 1]>;

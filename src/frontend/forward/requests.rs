@@ -1,0 +1,404 @@
+//! The requests of a batch that could not be executed at once, and the order among them.
+//!
+//! Requests for one key travel in groups: any writes, and the reads after them. The open requests of
+//! a group are always in one call, and the receiver executes none of them after one that it has
+//! skipped. The next group goes when this one is done. So a read can be asked again, or of another
+//! owner, without ever seeing a write that follows it.
+//!
+//! Requests for different keys have no order, because different nodes execute them.
+
+use super::call::ExecuteCall;
+use bytes::Bytes;
+use ringcached_cluster::PlacedKey;
+use ringcached_protocol::item::{
+    Failure, HashedKey, Key, Op, Request, Timestamp, Wanted, WantedValue,
+};
+use ringcached_replication::{HashMapByKey, MirrorFetch};
+use ringcached_ring::KeyHash;
+use ringcached_store::SharedValue;
+use std::cell::{Cell, Ref, RefCell};
+use std::iter;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// Requests that a batch defers before it sends them. Each takes a few hundred bytes until it is
+/// answered.
+const REQUESTS_HIGH: usize = 1024;
+
+const _: () = assert!(REQUESTS_HIGH <= ringcached_wire::EXECUTE_REQUESTS_MAX);
+
+/// The deferred requests of one batch, numbered in the order of their arrival.
+#[derive(Debug)]
+pub(crate) struct DeferredRequests {
+    entries: Vec<DeferredRequest>,
+    /// The keys and the small values.
+    bytes: Vec<u8>,
+    large_bytes: usize,
+    last_of_key: HashMapByKey<usize>,
+    /// The time from which the expiries in the requests count.
+    parsed_at: Timestamp,
+    open: Cell<usize>,
+    /// They arrived together with an earlier batch, which has run into its deadline.
+    are_overdue: bool,
+}
+
+#[derive(Debug)]
+struct DeferredRequest {
+    hash: KeyHash,
+    /// Its owners by the view of the batch that has deferred it.
+    placed: Option<PlacedKey>,
+    /// The key is followed by the value, unless that is large.
+    key: Range<usize>,
+    value_end: usize,
+    large_value: Option<SharedValue>,
+    mirror_fetch: Option<Box<MirrorFetch>>,
+    op: Op<'static>,
+    wanted: Wanted,
+    reads: bool,
+    /// Whether an earlier request of the batch writes the same key.
+    follows_write: bool,
+    /// Whether it writes, and the previous request for its key reads.
+    begins_group: bool,
+    /// The neighbours among the requests for the same key.
+    previous: Option<usize>,
+    next: Option<usize>,
+    state: RefCell<State>,
+    was_forwarded: Cell<bool>,
+}
+
+/// What has become of a request.
+#[derive(Debug)]
+pub(super) enum State {
+    /// It has yet to be executed.
+    Open {
+        /// The memory that the batch has reserved for its value, if the length is known.
+        room_bytes: usize,
+    },
+    /// It has to be sent again once there is memory for its value.
+    Postponed {
+        value_len: usize,
+    },
+    /// The reply is at this position of a call.
+    Answered(Rc<ExecuteCall>, usize),
+    Failed(Failure),
+    /// The client has been given the reply.
+    Delivered,
+}
+
+/// The open requests of one group.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyRequests {
+    first: usize,
+    hash: KeyHash,
+}
+
+impl KeyRequests {
+    /// The number of the first one.
+    pub(super) fn first(self) -> usize {
+        self.first
+    }
+
+    pub(super) fn hash(self) -> KeyHash {
+        self.hash
+    }
+}
+
+impl DeferredRequests {
+    pub(crate) fn new(parsed_at: Timestamp) -> Self {
+        Self {
+            entries: Vec::new(),
+            bytes: Vec::new(),
+            large_bytes: 0,
+            last_of_key: HashMapByKey::default(),
+            parsed_at,
+            open: Cell::new(0),
+            are_overdue: false,
+        }
+    }
+
+    /// Notes that these requests have waited behind a batch that ran into its deadline.
+    pub(crate) fn mark_overdue(&mut self) {
+        self.are_overdue = true;
+    }
+
+    pub(super) fn are_overdue(&self) -> bool {
+        self.are_overdue
+    }
+
+    /// Makes room for this many more reads with keys of this length.
+    pub(crate) fn reserve(&mut self, reads: usize, key_len: usize) {
+        self.entries.reserve(reads);
+        self.bytes.reserve(reads * key_len);
+        self.last_of_key.reserve(reads);
+    }
+
+    /// Adds a request. Its value is copied, unless it is `large_value`.
+    pub(crate) fn push(&mut self, request: &Request<'_>, large_value: Option<&SharedValue>) {
+        let number = self.entries.len();
+        let previous = self.last_of_key.insert(request.key.hash, number);
+        let mut follows_write = false;
+        let mut begins_group = false;
+        if let Some(previous) = previous {
+            let previous = &mut self.entries[previous];
+            previous.next = Some(number);
+            follows_write = previous.follows_write || !previous.reads;
+            begins_group = previous.reads && !request.reads();
+        }
+        let key = request.key.bytes();
+        let small_value = if large_value.is_some() { b"" } else { request.op.value() };
+        let key_start = self.bytes.len();
+        self.bytes.reserve(key.len() + small_value.len());
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(small_value);
+        self.large_bytes += request.op.value().len() - small_value.len();
+        self.entries.push(DeferredRequest {
+            hash: request.key.hash,
+            placed: None,
+            key: key_start..key_start + key.len(),
+            value_end: self.bytes.len(),
+            large_value: large_value.cloned(),
+            mirror_fetch: None,
+            op: request.op.with_value(b""),
+            wanted: request.wanted,
+            reads: request.reads(),
+            follows_write,
+            begins_group,
+            previous,
+            next: None,
+            state: RefCell::new(State::Open { room_bytes: 0 }),
+            was_forwarded: Cell::new(false),
+        });
+        self.open.set(self.open.get() + 1);
+    }
+
+    /// Saves the first attempt for the last request a lookup in the ring.
+    pub(crate) fn place_last(&mut self, placed: PlacedKey) {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.placed = Some(placed);
+        }
+    }
+
+    /// It only holds until the batch that has deferred the requests ends.
+    pub(super) fn placed(&self, key: KeyRequests) -> Option<PlacedKey> {
+        self.entries[key.first].placed
+    }
+
+    /// Has the result of the last request mirrored.
+    pub(crate) fn mirror_last(&mut self, fetch: MirrorFetch) {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.mirror_fetch = Some(Box::new(fetch));
+        }
+    }
+
+    pub(super) fn mirror_fetch(&self, number: usize) -> Option<&MirrorFetch> {
+        self.entries[number].mirror_fetch.as_deref()
+    }
+
+    pub(super) fn hash(&self, number: usize) -> KeyHash {
+        self.entries[number].hash
+    }
+
+    /// Whether a request for this key has been deferred, so that later ones have to follow it.
+    #[inline]
+    pub(crate) fn has_key(&self, hash: KeyHash) -> bool {
+        self.last_of_key.contains_key(&hash)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether there are too many requests to add another.
+    pub(crate) fn is_full(&self) -> bool {
+        self.len() >= REQUESTS_HIGH
+    }
+
+    /// The bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.len() + self.large_bytes
+    }
+
+    pub(crate) fn get(&self, number: usize) -> Request<'_> {
+        let entry = &self.entries[number];
+        let key = Key::new(&self.bytes[entry.key.clone()]).expect("it was a key before");
+        let small_value = &self.bytes[entry.key.end..entry.value_end];
+        let op = entry.op.with_value(entry.large_value.as_ref().map_or(small_value, AsRef::as_ref));
+        Request { key: HashedKey { key, hash: entry.hash }, op, wanted: entry.wanted }
+    }
+
+    pub(super) fn large_value(&self, number: usize) -> Option<&SharedValue> {
+        self.entries[number].large_value.as_ref()
+    }
+
+    /// The large values among these requests.
+    pub(super) fn large_values(&self, numbers: &[usize]) -> Vec<Bytes> {
+        let values = numbers.iter().filter_map(|&number| self.large_value(number));
+        values.cloned().map(Bytes::from_owner).collect()
+    }
+
+    /// The memory that is reserved for the value of a request, if it is open and wants one.
+    pub(super) fn room_for_value(&self, number: usize) -> Option<usize> {
+        let State::Open { room_bytes } = *self.state(number) else { return None };
+        (self.entries[number].wanted.value != WantedValue::No).then_some(room_bytes)
+    }
+
+    pub(super) fn parsed_at(&self) -> Timestamp {
+        self.parsed_at
+    }
+
+    /// Whether a request only [reads](Request::reads).
+    pub(super) fn reads(&self, number: usize) -> bool {
+        self.entries[number].reads
+    }
+
+    /// The first group with open requests of each key.
+    pub(super) fn open_keys(&self) -> impl Iterator<Item = KeyRequests> {
+        let is_first = |(number, entry): &(usize, &DeferredRequest)| {
+            let mut earlier = iter::successors(entry.previous, |&it| self.entries[it].previous);
+            self.is_open(*number) && !earlier.any(|number| self.is_open(number))
+        };
+        let firsts = self.entries.iter().enumerate().filter(is_first);
+        firsts.map(|(first, entry)| KeyRequests { first, hash: entry.hash })
+    }
+
+    /// The open requests of a group, in order.
+    pub(super) fn open_of(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
+        self.group(key).filter(|&number| self.is_open(number))
+    }
+
+    fn group(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
+        let next = |&number: &usize| {
+            self.entries[number].next.filter(|&it| !self.entries[it].begins_group)
+        };
+        iter::successors(Some(key.first), next)
+    }
+
+    /// The next group with open requests, once this one has none. If a request of this group is
+    /// postponed, so are all later ones.
+    pub(super) fn next_group(&self, key: KeyRequests) -> Option<KeyRequests> {
+        let is_postponed = |number| matches!(*self.state(number), State::Postponed { .. });
+        let all = iter::successors(Some(key.first), |&number| self.entries[number].next);
+        let mut open = all.filter(|&number| self.is_open(number));
+        if self.group(key).any(is_postponed) {
+            open.for_each(|number| _ = self.set_state(number, State::Postponed { value_len: 0 }));
+            return None;
+        }
+        open.next().map(|first| KeyRequests { first, ..key })
+    }
+
+    /// Whether a request is open, or another group waits for it.
+    pub(super) fn leaves_work(&self, number: usize) -> bool {
+        self.is_open(number)
+            || self.entries[number].next.is_some_and(|next| self.entries[next].begins_group)
+    }
+
+    /// Whether a group has open requests, or another group waits for it.
+    pub(super) fn group_leaves_work(&self, key: KeyRequests) -> bool {
+        self.group(key).any(|number| self.leaves_work(number))
+    }
+
+    /// Whether any request of a group is open.
+    pub(super) fn has_open(&self, key: KeyRequests) -> bool {
+        self.open_of(key).next().is_some()
+    }
+
+    /// Whether all open requests of a group are reads, so that any owner may answer them.
+    pub(super) fn only_reads(&self, key: KeyRequests) -> bool {
+        self.open_of(key).all(|number| self.reads(number))
+    }
+
+    /// Whether the open reads for a key should go to its primary even if another owner is nearer.
+    /// The copy of an earlier write may still be on its way, `me` describes the primary's item, and
+    /// only the primary invalidates mirrors.
+    pub(super) fn needs_primary(&self, key: KeyRequests) -> bool {
+        let mut open = self.open_of(key).map(|number| &self.entries[number]);
+        open.any(|entry| {
+            let wants_term = entry.mirror_fetch.as_ref().is_some_and(|it| it.request().wants_term);
+            entry.follows_write || entry.wanted.footprint || wants_term
+        })
+    }
+
+    pub(super) fn is_open(&self, number: usize) -> bool {
+        matches!(*self.state(number), State::Open { .. })
+    }
+
+    pub(super) fn is_any_open(&self) -> bool {
+        self.open.get() > 0
+    }
+
+    pub(super) fn state(&self, number: usize) -> Ref<'_, State> {
+        self.entries[number].state.borrow()
+    }
+
+    /// Changes the state of a request, and returns the old one.
+    pub(super) fn set_state(&self, number: usize, state: State) -> State {
+        let is_open = matches!(state, State::Open { .. });
+        self.open.set(self.open.get() + usize::from(is_open) - usize::from(self.is_open(number)));
+        self.entries[number].state.replace(state)
+    }
+
+    pub(super) fn note_forwarded(&self, number: usize) {
+        self.entries[number].was_forwarded.set(true);
+    }
+
+    /// Whether another node has been asked to execute a request.
+    pub(super) fn was_forwarded(&self, number: usize) -> bool {
+        self.entries[number].was_forwarded.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_protocol::item::{Delete, Get};
+
+    const READ: Op<'_> = Op::Get(Get { touch: None, recache: None, unseen: false });
+
+    fn deferred(requests: &[(&str, Op<'_>)]) -> DeferredRequests {
+        let mut deferred = DeferredRequests::new(Timestamp::default());
+        for &(key, op) in requests {
+            let key = HashedKey::new(0, Key::new(key.as_bytes()).unwrap());
+            deferred.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
+        }
+        deferred
+    }
+
+    fn open_by_key(deferred: &DeferredRequests) -> Vec<(Vec<usize>, bool)> {
+        let describe = |key| (deferred.open_of(key).collect(), deferred.only_reads(key));
+        deferred.open_keys().map(describe).collect()
+    }
+
+    #[test]
+    fn a_write_waits_for_the_reads_before_it_and_takes_those_after_it_along() {
+        let delete = Op::Delete(Delete::default());
+        let deferred =
+            deferred(&[("a", READ), ("b", READ), ("a", delete), ("a", delete), ("a", READ)]);
+        assert_eq!(open_by_key(&deferred), [(vec![0], true), (vec![1], true)]);
+        let first = deferred.open_keys().next().unwrap();
+        for number in [0, 1] {
+            deferred.set_state(number, State::Delivered);
+        }
+        assert_eq!([0, 1].map(|number| deferred.leaves_work(number)), [true, false]);
+        let second = deferred.next_group(first).unwrap();
+        assert_eq!(deferred.open_of(second).collect::<Vec<_>>(), [2, 3, 4]);
+    }
+
+    #[test]
+    fn a_write_is_postponed_with_the_read_before_it() {
+        let deferred = deferred(&[("a", READ), ("a", Op::Delete(Delete::default())), ("a", READ)]);
+        let first = deferred.open_keys().next().unwrap();
+        deferred.set_state(0, State::Postponed { value_len: 1 });
+        assert!(deferred.next_group(first).is_none() && !deferred.is_any_open());
+    }
+
+    #[test]
+    fn a_read_after_a_finished_write_still_needs_the_primary() {
+        let delete = Op::Delete(Delete::default());
+        let deferred = deferred(&[("a", delete), ("a", READ), ("a", READ), ("b", READ)]);
+        for number in [0, 1] {
+            deferred.set_state(number, State::Delivered);
+        }
+        let needs: Vec<_> = deferred.open_keys().map(|key| deferred.needs_primary(key)).collect();
+        assert_eq!(needs, [true, false]);
+    }
+}

@@ -1,0 +1,74 @@
+//! The slow path: requests that their first call has left open are sent again, until they are
+//! answered. Nothing here looks at the deadline: when it comes, these futures are dropped.
+
+use super::call::{Attempt, Attempts};
+use super::dispatcher::Dispatcher;
+use super::hedge::HedgedRead;
+use super::requests::{KeyRequests, State};
+use crate::forward::dispatcher::Round;
+use ringcached_protocol::item::Failure;
+use std::future::poll_fn;
+use std::task::{Poll, Waker};
+
+/// Finishes all keys of a round, side by side.
+pub(super) async fn finish_round(dispatcher: &Dispatcher, round: Round) {
+    let open = round.into_iter().filter(|&(key, _)| dispatcher.requests().group_leaves_work(key));
+    let mut keys: Vec<_> =
+        open.map(|(key, attempts)| Box::pin(finish_key(dispatcher, key, attempts))).collect();
+    // Each poll has to reach every key, because the batch has only one timer.
+    poll_fn(|context| {
+        keys.retain_mut(|key| key.as_mut().poll(context).is_pending());
+        if keys.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+}
+
+/// Finishes the requests for one key, one group after the other.
+async fn finish_key(dispatcher: &Dispatcher, mut key: KeyRequests, mut attempts: Attempts) {
+    loop {
+        if dispatcher.requests().has_open(key) {
+            finish_group(dispatcher, key, attempts).await;
+        }
+        let Some(next) = dispatcher.requests().next_group(key) else { return };
+        key = next;
+        attempts = dispatcher.first_attempts(key, None);
+    }
+}
+
+/// Finishes one group. As long as one of its requests writes, they all go to the primary.
+async fn finish_group(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: Attempts) {
+    let requests = dispatcher.requests();
+    // The batch may have written this key here before the lease ran out. A replica may only be
+    // asked once it has that write.
+    if attempts.iter().all(|attempt| attempt.call.target().node == dispatcher.me()) {
+        wait_until(|waker| dispatcher.are_own_copies_answered(waker)).await;
+    }
+    while !requests.only_reads(key) || attempts.iter().any(|it| !it.call.target().only_reads) {
+        if let Some(attempt) = attempts.pop() {
+            wait_until(|waker| dispatcher.has_ended(&attempt, waker)).await;
+            give_up_if_lost(dispatcher, key, &attempt);
+        }
+        if !requests.has_open(key) {
+            return;
+        }
+        dispatcher.clock().pause().await;
+        attempts
+            .extend(dispatcher.ask_primary(key, dispatcher.worker().router().primary(key.hash())));
+    }
+    HedgedRead::new(dispatcher, key, attempts).finish().await;
+}
+
+/// A write that may have been executed must not be sent again.
+fn give_up_if_lost(dispatcher: &Dispatcher, key: KeyRequests, attempt: &Attempt) {
+    let requests = dispatcher.requests();
+    if Dispatcher::is_lost(attempt) {
+        for number in requests.open_of(key).filter(|&it| !requests.reads(it)) {
+            requests.set_state(number, State::Failed(Failure::TimedOut));
+        }
+    }
+}
+
+/// Waits for a condition that has the waker woken when it may have become true.
+pub(super) async fn wait_until(is_met: impl Fn(&Waker) -> bool) {
+    poll_fn(|context| if is_met(context.waker()) { Poll::Ready(()) } else { Poll::Pending }).await;
+}

@@ -1,0 +1,82 @@
+//! What the sessions of a node have in common, and those of one thread.
+
+use crate::node_commands::NodeCommands;
+use crate::settings::SessionSettings;
+use ringcached_access::RateLimits;
+use ringcached_calls::OverviewCell;
+use ringcached_remotes::Remotes;
+use ringcached_replication::{ClusterClock, Flushes, ReplicationParts, Worker};
+use ringcached_telemetry::{BatchMarks, RecentRequesters, RequestStats, Watchers};
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// The front end of a node. Each worker thread takes a clone.
+#[derive(Clone)]
+pub struct FrontEnd {
+    pub(crate) settings: SessionSettings,
+    pub(crate) rates: Arc<RateLimits>,
+    /// Allows one client at a time to list all items, as in memcached: each list walks through all of
+    /// the memory.
+    pub(crate) dump_permits: Arc<Semaphore>,
+    /// The clients that changed this node lately.
+    pub(crate) requesters: Arc<RecentRequesters>,
+    /// The clients that lately sent requests without the right to. They are apart, so that they leave
+    /// no line about a change out of the log.
+    pub(crate) denials: Arc<RecentRequesters>,
+    pub(crate) node: Arc<dyn NodeCommands>,
+    pub(crate) stats: Arc<RequestStats>,
+    pub(crate) watch: Arc<Watchers>,
+    pub(crate) flushes: Arc<Flushes>,
+    pub(crate) remotes: Arc<Remotes>,
+    pub(crate) overviews: Arc<OverviewCell>,
+    pub(crate) cluster_clock: ClusterClock,
+}
+
+impl FrontEnd {
+    /// Creates the front end for the items that these parts keep.
+    pub fn new(
+        settings: SessionSettings,
+        rates: &Arc<RateLimits>,
+        parts: &ReplicationParts,
+        node: Arc<dyn NodeCommands>,
+    ) -> Self {
+        Self {
+            settings,
+            rates: Arc::clone(rates),
+            dump_permits: Arc::new(Semaphore::new(1)),
+            requesters: Arc::default(),
+            denials: Arc::default(),
+            node,
+            stats: Arc::clone(&parts.telemetry.stats),
+            watch: Arc::clone(&parts.telemetry.watch),
+            flushes: Arc::clone(&parts.flushes),
+            remotes: Arc::clone(&parts.remotes),
+            overviews: Arc::clone(&parts.overviews),
+            cluster_clock: parts.cluster_clock.clone(),
+        }
+    }
+
+    /// Prepares the thread of this worker for [sessions](crate::Session::new).
+    pub fn on_thread(&self, worker: Rc<Worker>) -> Rc<ThreadFrontEnd> {
+        Rc::new(ThreadFrontEnd {
+            front: self.clone(),
+            marks: BatchMarks::new(worker.counters()),
+            worker,
+        })
+    }
+}
+
+/// The front end on one thread.
+pub struct ThreadFrontEnd {
+    pub(crate) front: FrontEnd,
+    pub(crate) worker: Rc<Worker>,
+    pub(crate) marks: BatchMarks,
+}
+
+impl fmt::Debug for ThreadFrontEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ThreadFrontEnd").field("worker", &self.worker).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,51 @@
+//! The commands that concern the whole node, and that a session therefore passes on.
+
+use crate::session::admin::stats_writer::StatsWriter;
+use ringcached_protocol::item::Timestamp;
+
+/// Carries out commands about the node. No method may wait for another thread.
+pub trait NodeCommands: Send + Sync {
+    /// Writes a topic of `stats` for the client with this connection. Returns false if it is unknown.
+    fn stats(
+        &self,
+        connection: u64,
+        topic: &[u8],
+        now: Timestamp,
+        out: &mut StatsWriter<'_>,
+    ) -> bool;
+
+    /// The version and the entries of `config get cluster`, unless the node has no address.
+    fn discovery(&self) -> Option<(u32, String)>;
+
+    /// Changes the log level.
+    fn set_verbosity(&self, level: u8);
+
+    /// Changes the memory limit.
+    fn limit_memory(&self, bytes: u64);
+
+    /// Reads the certificates again.
+    fn refresh_certificates(&self) -> CertificateRefresh;
+
+    /// Begins to stop the node.
+    fn shut_down(&self, mode: ShutdownMode);
+}
+
+/// The outcome of `refresh_certs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateRefresh {
+    /// New connections use the new certificates.
+    Renewed,
+    /// One of them is invalid, so all old ones stay.
+    Invalid,
+    /// The node has none.
+    NoTls,
+}
+
+/// How a client asked the node to shut down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownMode {
+    /// Stop at once.
+    Now,
+    /// Finish the requests in progress first.
+    Graceful,
+}

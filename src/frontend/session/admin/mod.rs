@@ -1,0 +1,181 @@
+//! Commands that concern no item. `version`, `verbosity`, `cache_memlimit`, `shutdown` and `quit` are
+//! here, and the others have files of their own.
+
+mod cluster;
+mod flush;
+pub(crate) mod item_dump;
+mod lru_crawler;
+mod remote;
+mod stats;
+pub(crate) mod stats_writer;
+mod tuning;
+mod watching;
+
+use super::batch::RequestBatch;
+use super::client::{ClientContext, answer};
+use super::gate::Gate;
+use crate::node_commands::{CertificateRefresh, ShutdownMode};
+use crate::settings::{MEMORY_BYTES_MAX, VERSION};
+use item_dump::ItemDump;
+use ringcached_access::KeyPrefixes;
+use ringcached_connections::Output;
+use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status, Verb};
+use ringcached_protocol::memcache::text::{AdminCommand, reply};
+use ringcached_telemetry::Watcher;
+use std::sync::Arc;
+use tuning::{log_tuning, lru, slabs};
+
+/// Minimum bytes of item memory: memcached's lower bound for `cache_memlimit`.
+const MEMORY_BYTES_MIN: u64 = 8 << 20;
+
+/// A larger limit is refused: the client probably gave bytes instead of mebibytes.
+const MEBIBYTES_PLAUSIBLE_MAX: u32 = 1_000_000_000;
+
+/// What the session does after a command.
+pub(super) enum Sequel {
+    Continue,
+    /// The replies so far go out first, and other connections get a turn.
+    EndBatch,
+    /// The command was not executed, because the batch's earlier requests have to finish first.
+    RepeatInNextBatch,
+    Close,
+    Dump(ItemDump),
+    Watch(Arc<Watcher>),
+}
+
+/// Executes a text command.
+pub(super) fn text(
+    batch: &mut RequestBatch<'_>,
+    gate: Option<&Gate>,
+    admin: &AdminCommand<'_>,
+    out: &mut Output,
+) -> Sequel {
+    let client = batch.client();
+    match *admin {
+        AdminCommand::FlushAll { delay, noreply } => {
+            return flush::text(batch, keys_of(gate), delay, noreply, out);
+        }
+        AdminCommand::FlushPrefix(prefix) => {
+            return flush::prefix(batch, keys_of(gate), prefix, out);
+        }
+        AdminCommand::Version => {
+            let line = [b"VERSION ", VERSION.as_bytes(), reply::CRLF].concat();
+            out.bytes().extend_from_slice(&line);
+        }
+        AdminCommand::Verbosity { level, noreply } => {
+            set_verbosity(client, level);
+            answer(noreply, reply::OK, out);
+        }
+        AdminCommand::MemoryLimit { mebibytes, noreply } => {
+            answer(noreply, limit_memory(client, mebibytes), out);
+        }
+        AdminCommand::Quit => return Sequel::Close,
+        AdminCommand::Shutdown(mode) => return shut_down(client, mode, out),
+        AdminCommand::Stats(args) => return stats::text(client, args, out),
+        AdminCommand::Slabs(args) => answer(false, log_tuning(client, "slabs", slabs(args)), out),
+        AdminCommand::Lru(args) => answer(false, log_tuning(client, "lru", lru(args)), out),
+        AdminCommand::Crawler(args) => return lru_crawler::text(client, args, out),
+        AdminCommand::Watch(args) => return watching::text(client, args, out),
+        AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),
+        AdminCommand::Remote(command) => return remote::text(batch, command, out),
+        AdminCommand::ConfigCluster => cluster::config(client, out),
+    }
+    Sequel::Continue
+}
+
+/// Executes a binary command.
+pub(super) fn binary(
+    batch: &mut RequestBatch<'_>,
+    gate: Option<&Gate>,
+    request: &BinaryRequest<'_>,
+    out: &mut Output,
+) -> Sequel {
+    let client = batch.client();
+    let header = &request.header;
+    match request.verb {
+        Verb::Quit => {
+            binary::reply::status_unless_quiet(out.bytes(), request, Status::Done);
+            return Sequel::Close;
+        }
+        Verb::Flush => return flush::binary(batch, keys_of(gate), request, out),
+        Verb::Version => binary::reply::value(out.bytes(), header, 0, VERSION.as_bytes()),
+        Verb::Verbosity => {
+            set_verbosity(client, request.extra_32(0).into());
+            binary::reply::status(out.bytes(), header, Status::Done);
+        }
+        Verb::Stat => {
+            stats::binary(client, request, out);
+            return Sequel::EndBatch;
+        }
+        Verb::SaslList
+            if client.front().settings.users.is_some() && client.listener_rights().is_none() =>
+        {
+            binary::reply::value(out.bytes(), header, 0, b"PLAIN");
+        }
+        Verb::SaslList => binary::reply::status(out.bytes(), header, Status::Unknown),
+        _ => binary::reply::status(out.bytes(), header, Status::Done),
+    }
+    Sequel::Continue
+}
+
+/// The keys that a client has access to.
+fn keys_of(gate: Option<&Gate>) -> &KeyPrefixes {
+    gate.and_then(Gate::rights).map_or(&KeyPrefixes::ALL, |rights| &rights.keys)
+}
+
+fn refresh_certificates(client: ClientContext<'_>) -> &'static [u8] {
+    match client.front().node.refresh_certificates() {
+        CertificateRefresh::NoTls => b"Error TLS not enabled\r\n",
+        CertificateRefresh::Renewed => {
+            client.log_change("refresh_certs", "new connections will use the new certificates");
+            reply::OK
+        }
+        CertificateRefresh::Invalid => {
+            client.log_change("refresh_certs", "keeping the old certificates");
+            b"Error loading the certificates; keeping the current ones\r\n"
+        }
+    }
+}
+
+fn set_verbosity(client: ClientContext<'_>, level: u64) {
+    let level = u8::try_from(level).unwrap_or(u8::MAX);
+    client.front().node.set_verbosity(level);
+    client.log_change("verbosity", format_args!("the log level is now {level}"));
+}
+
+fn limit_memory(client: ClientContext<'_>, mebibytes: u32) -> &'static [u8] {
+    let bytes = u64::from(mebibytes) << 20;
+    if bytes < MEMORY_BYTES_MIN {
+        return b"MEMLIMIT_TOO_SMALL cannot set maxbytes to less than 8m\r\n";
+    }
+    if mebibytes > MEBIBYTES_PLAUSIBLE_MAX {
+        return b"MEMLIMIT_ADJUST_FAILED input value is megabytes not bytes\r\n";
+    }
+    if bytes > MEMORY_BYTES_MAX {
+        return b"MEMLIMIT_ADJUST_FAILED more than any machine has\r\n";
+    }
+    if bytes < client.worker().store().memory_min() {
+        return b"MEMLIMIT_ADJUST_FAILED too little for the largest items\r\n";
+    }
+    client.front().node.limit_memory(bytes);
+    client.log_change("cache_memlimit", format_args!("the memory limit is now {mebibytes} MiB"));
+    reply::OK
+}
+
+fn shut_down(client: ClientContext<'_>, mode: Option<&[u8]>, out: &mut Output) -> Sequel {
+    if !client.front().settings.shutdown_enabled {
+        answer(false, b"SERVER_ERROR: shutdown not enabled\r\n", out);
+        return Sequel::Continue;
+    }
+    let (shutdown_mode, effect) = match mode {
+        None => (ShutdownMode::Now, "stopping immediately"),
+        Some(b"graceful") => (ShutdownMode::Graceful, "stopping after the requests in flight"),
+        Some(_) => {
+            answer(false, b"CLIENT_ERROR invalid shutdown mode\r\n", out);
+            return Sequel::Continue;
+        }
+    };
+    client.log_change("shutdown", effect);
+    client.front().node.shut_down(shutdown_mode);
+    Sequel::Close
+}

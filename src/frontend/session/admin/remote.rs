@@ -1,0 +1,129 @@
+//! `remote`: the commands of other clusters and of imports. Their deletes and writes are ordinary
+//! requests.
+
+use super::Sequel;
+use super::flush::TOO_MANY_PREFIXES;
+use crate::session::batch::RequestBatch;
+use crate::session::client::{ClientContext, answer};
+use crate::session::permissions::decoded_prefix;
+use ringcached_access::KeyPrefixes;
+use ringcached_connections::Output;
+use ringcached_protocol::memcache::ReplyFormat;
+use ringcached_protocol::memcache::text::{Refusal, RegionHeartbeat, RemoteCommand, reply};
+use ringcached_remotes::first_version_after;
+use ringcached_ring::NodeId;
+use std::io::Write;
+use tracing::warn;
+
+const NEEDS_LOGIN: &[u8] = b"CLIENT_ERROR with -F, other clusters need a user in --auth-file\r\n";
+
+pub(super) fn text(
+    batch: &mut RequestBatch<'_>,
+    command: RemoteCommand<'_>,
+    out: &mut Output,
+) -> Sequel {
+    let client = batch.client();
+    match command {
+        RemoteCommand::Hello { node, generation, region } => {
+            answer(false, hello(client, NodeId(node), generation, region), out);
+        }
+        RemoteCommand::Flush(prefix) => return flush(batch, prefix, out),
+        RemoteCommand::Import => import_versions(client, out),
+    }
+    Sequel::Continue
+}
+
+/// A cluster that passed its changes on to itself would delete whatever is written.
+fn hello(
+    client: ClientContext<'_>,
+    node: NodeId,
+    generation: u64,
+    region: Option<RegionHeartbeat<'_>>,
+) -> &'static [u8] {
+    let known_generation = if node == client.worker().router().me() {
+        Some(client.front().overviews.generation(client.worker().clock().started()))
+    } else {
+        client.front().overviews.last().members.find(node).map(|member| member.generation)
+    };
+    if known_generation == Some(generation) {
+        return b"CLIENT_ERROR a cluster cannot be its own remote\r\n";
+    }
+    let Some(heartbeat) = region else { return reply::OK };
+    if client.front().remotes.region().is_some_and(|own| own.as_bytes() == heartbeat.name) {
+        return b"CLIENT_ERROR both regions have the same name\r\n";
+    }
+    // A heartbeat can cause a flush.
+    if !may_flush(client) {
+        return NEEDS_LOGIN;
+    }
+    client.front().remotes.note_heartbeat(heartbeat, client.front().cluster_clock.now());
+    reply::OK
+}
+
+/// Without users, nothing tells another cluster from any client.
+fn may_flush(client: ClientContext<'_>) -> bool {
+    let settings = &client.front().settings;
+    settings.flush_enabled || settings.users.is_some()
+}
+
+fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequel {
+    if batch.has_work_for_others() {
+        return Sequel::RepeatInNextBatch;
+    }
+    let client = batch.client();
+    let format = ReplyFormat::Line { noreply: false };
+    let Some(prefix) = decoded_prefix(encoded) else {
+        answer(false, Refusal::BadLine.reply(), out);
+        return Sequel::Continue;
+    };
+    if !may_flush(client) {
+        answer(false, NEEDS_LOGIN, out);
+        return Sequel::Continue;
+    }
+    if let Some(failure) = client.worker().write_refusal() {
+        format.render_failure(failure, out.bytes());
+        return Sequel::Continue;
+    }
+    if !client.worker().store().has_room_to_flush(&prefix) {
+        answer(false, TOO_MANY_PREFIXES, out);
+        return Sequel::Continue;
+    }
+    let keys = KeyPrefixes::of([&*prefix]);
+    let line = client
+        .front()
+        .flushes
+        .report_remote_drop(&keys, "another cluster was flushed or has lost invalidations");
+    if let Some(requester) = client.requester("remote flush") {
+        warn!("remote flush by {requester}: {line}");
+    }
+    let order = client.front().flushes.for_remote(&keys, client.now());
+    let from = out.bytes().len();
+    answer(false, reply::OK, out);
+    if !client.worker().is_clustered() {
+        return Sequel::Continue;
+    }
+    batch.await_flush(order, &format, from..out.bytes().len());
+    Sequel::EndBatch
+}
+
+/// Lists the version for imports from each server of a fleet, and as `now` the one that keeps an import
+/// from any other server from undoing later changes.
+fn import_versions(client: ClientContext<'_>, out: &mut Output) {
+    // A node that is alone would otherwise not remember its deletes.
+    client.worker().store().keep_tombstones();
+    let now = client.front().cluster_clock.now();
+    let floor = client
+        .worker()
+        .store()
+        .flush_floor(client.now())
+        .max(client.worker().store().highest_prefix_floor());
+    let mut stat =
+        |name: &str, version: u64| drop(write!(out.bytes(), "STAT {name} {version}\r\n"));
+    stat("now", first_version_after(now).max(floor.successor()).0);
+    for target in client.front().remotes.targets() {
+        if let Some(server) = target.fleet_server() {
+            stat(server, client.front().remotes.import_version(target.id(), now).0);
+        }
+    }
+    out.bytes().extend_from_slice(reply::END);
+}

@@ -1,0 +1,144 @@
+//! `stats`, in text and in binary.
+
+use super::Sequel;
+use super::item_dump::ItemDump;
+use super::tuning::count;
+use crate::session::admin::stats_writer::StatsWriter;
+use crate::session::client::ClientContext;
+use crate::session::permissions::decoded_prefix;
+use ringcached_connections::Output;
+use ringcached_protocol::item::UriEncoded;
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
+use ringcached_protocol::memcache::text::{Refusal, reply};
+
+pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
+    let topic = args.next();
+    let text: &[u8] = match topic {
+        Some(b"reset") => {
+            client.front().stats.reset_counts();
+            reply::RESET
+        }
+        Some(b"detail") => detail(client, args.next(), out),
+        Some(b"ring" | b"cluster") if !client.may_discover_nodes() => Refusal::Unknown.reply(),
+        Some(b"keys") => key_page(client, args, out),
+        Some(b"cachedump") => return cachedump(client, args, out),
+        _ => {
+            let mut report = StatsWriter::lines(out.bytes());
+            let topic = topic.unwrap_or(b"");
+            if client.front().node.stats(client.connection_id(), topic, client.now(), &mut report) {
+                reply::END
+            } else {
+                Refusal::Unknown.reply()
+            }
+        }
+    };
+    out.bytes().extend_from_slice(text);
+    // A report takes much longer than a read, so other connections go on before the next one.
+    Sequel::EndBatch
+}
+
+/// `stats detail`: statistics by prefix. Returns the end of the reply.
+fn detail(client: ClientContext<'_>, action: Option<&[u8]>, out: &mut Output) -> &'static [u8] {
+    let prefixes = &client.front().stats.prefixes;
+    match action {
+        Some(b"on") => prefixes.enable(true),
+        Some(b"off") => prefixes.enable(false),
+        Some(b"dump") => {
+            prefixes.dump(out.bytes());
+            return reply::END;
+        }
+        _ => return Refusal::StatsDetail.reply(),
+    }
+    reply::OK
+}
+
+/// `stats keys POSITION [PREFIX]`: one page of this node's keys. Returns the end of the reply.
+fn key_page(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> &'static [u8] {
+    let from = args.next().and_then(count);
+    let prefix = decoded_prefix(args.next().unwrap_or_default());
+    let (Some(from), Some(prefix), None) = (from, prefix, args.next()) else {
+        return Refusal::BadLine.reply();
+    };
+    if !client.front().settings.dump_enabled {
+        return b"CLIENT_ERROR stats keys not allowed\r\n";
+    }
+    let worker = client.worker();
+    if worker.is_clustered() && !worker.router().is_up_to_date(client.now()) {
+        return b"SERVER_ERROR this node is catching up\r\n";
+    }
+    let mut report = StatsWriter::lines(out.bytes());
+    let next = client.worker().store().key_page(from, client.now(), |position, key| {
+        if key.bytes().starts_with(&prefix) {
+            report.stat(position, UriEncoded(key.bytes()));
+        }
+    });
+    if let Some(next) = next {
+        report.stat("next", next);
+    }
+    reply::END
+}
+
+fn cachedump(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
+    match cachedump_limit(client, args) {
+        Ok(limit) => Sequel::Dump(ItemDump::cachedump(limit)),
+        Err(text) => {
+            out.bytes().extend_from_slice(text);
+            Sequel::Continue
+        }
+    }
+}
+
+/// The number of items to list, or an error reply.
+fn cachedump_limit(client: ClientContext<'_>, mut args: Tokens<'_>) -> Result<u32, &'static [u8]> {
+    let (Some(class), Some(limit)) = (args.next(), args.next()) else {
+        return Err(Refusal::StatsCachedump.reply());
+    };
+    let (Some(class), Some(limit)) = (count(class), count(limit)) else {
+        return Err(Refusal::BadLine.reply());
+    };
+    if !client.front().settings.dump_enabled {
+        return Err(b"CLIENT_ERROR stats cachedump not allowed\r\n");
+    }
+    match class {
+        1 => Ok(limit),
+        0 | 2..=63 => Err(reply::END),
+        _ => Err(b"CLIENT_ERROR Illegal slab id\r\n"),
+    }
+}
+
+pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out: &mut Output) {
+    let header = &request.header;
+    let mut args = Tokens::new(request.key);
+    let is_known = match args.next() {
+        Some(b"reset") => {
+            client.front().stats.reset_counts();
+            true
+        }
+        Some(b"detail") => match args.next() {
+            Some(b"dump") => {
+                let mut text = Vec::new();
+                client.front().stats.prefixes.dump(&mut text);
+                text.extend_from_slice(reply::END);
+                binary::reply::statistic(out.bytes(), header, b"detailed", &text);
+                true
+            }
+            action @ Some(b"on" | b"off") => {
+                client.front().stats.prefixes.enable(action == Some(b"on"));
+                true
+            }
+            _ => false,
+        },
+        Some(b"ring" | b"cluster") if !client.may_discover_nodes() => false,
+        topic => {
+            let mut report = StatsWriter::packets(out.bytes(), header);
+            let topic = topic.unwrap_or(b"");
+            client.front().node.stats(client.connection_id(), topic, client.now(), &mut report)
+        }
+    };
+    if is_known {
+        binary::reply::statistic(out.bytes(), header, b"", b"");
+    } else {
+        binary::reply::status(out.bytes(), header, Status::NotFound);
+    }
+}

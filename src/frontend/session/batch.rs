@@ -1,0 +1,343 @@
+//! Serves the requests for items that arrive together. Each is executed at once if this node may do
+//! that, and is otherwise deferred to the end of the batch, leaving a gap for its reply.
+
+use super::client::ClientContext;
+use super::gaps::{Awaited, Gaps, render};
+use crate::forward::{DeferredRequests, Forwarding, depends_on_old_item};
+use crate::front_end::FrontEnd;
+use ringcached_cluster::PlacedKey;
+use ringcached_connections::Output;
+use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Wanted, WantedValue};
+use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
+use ringcached_replication::{
+    Accounting, BATCH_BYTES_HIGH, CopyAccess, Dialect, ExecutedRequest, Executor, FlushOrder,
+    MirrorLookup, NotPrimary, Primary, Worker,
+};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{PREFETCH_MAX, SharedValue};
+use ringcached_telemetry::SampledOp;
+use ringcached_wire::Role;
+use std::ops::Range;
+
+/// Bytes of replies after which a connection must send before it executes more. One write carries a
+/// whole batch, and a client that does not read its replies takes little memory.
+pub const OUTPUT_BYTES_HIGH: usize = 256 << 10;
+
+/// The requests of one connection within one batch of its worker.
+pub(super) struct RequestBatch<'a> {
+    worker: &'a Worker,
+    client: ClientContext<'a>,
+    executor: Executor<'a>,
+    accounting: Accounting<'a>,
+    is_clustered: bool,
+    /// None as long as every reply is final.
+    unfinished: Option<Box<PendingWork>>,
+}
+
+struct PendingWork {
+    requests: DeferredRequests,
+    gaps: Gaps,
+    flush: Option<FlushOrder>,
+}
+
+impl<'a> RequestBatch<'a> {
+    #[inline]
+    pub(super) fn new(client: ClientContext<'a>) -> Self {
+        let accounting = client.accounting();
+        let worker = client.worker();
+        Self {
+            worker,
+            client,
+            executor: Executor::new(worker),
+            accounting,
+            is_clustered: worker.is_clustered(),
+            unfinished: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn client(&self) -> ClientContext<'a> {
+        self.client
+    }
+
+    /// Serves a request. A value that is `shared` is not copied.
+    #[inline]
+    pub(super) fn serve(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        if self.is_clustered {
+            return self.serve_in_cluster(request, format, shared, out);
+        }
+        let executed = self.execute(Role::Primary, request, None, format, shared, out);
+        debug_assert!(executed.is_ok(), "the primary executes every request");
+    }
+
+    /// Serves one key of a `get` or `gets`. Most requests are of this kind, so if this node is the
+    /// primary, the reply is written straight from the item, without a `Response`.
+    pub(super) fn serve_get(&mut self, key: HashedKey<'_>, format: ValueFormat, out: &mut Output) {
+        if self.is_clustered {
+            let placed = &self.worker.router().place(key.hash);
+            let primary = self.worker.router().primary_for_read(placed);
+            if primary != Primary::Me
+                || self.has_deferred(key.hash)
+                || self.client.front().remotes.reads_through()
+            {
+                let request = Request { key, op: Op::Get(Get::default()), wanted: Wanted::VALUE };
+                return self.route(
+                    &request,
+                    placed,
+                    primary,
+                    &ReplyFormat::Value(format),
+                    None,
+                    out,
+                );
+            }
+        }
+        let value_len = self.executor.get(key, |item| {
+            let Meta { flags, cas, .. } = item.meta();
+            format.begin_hit(key.bytes(), flags, cas, item.value_len(), out.bytes());
+            out.value(item);
+            item.value_len()
+        });
+        if value_len.is_some() {
+            format.end_hit(out.bytes());
+        } else {
+            format.end(out.bytes());
+        }
+        self.accounting.record_get(key, value_len);
+    }
+
+    #[inline(never)]
+    fn serve_in_cluster(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        let placed = &self.worker.router().place(request.key.hash);
+        let primary = if request.never_writes() {
+            self.worker.router().primary_for_read(placed)
+        } else {
+            self.worker.router().primary(placed)
+        };
+        self.route(request, placed, primary, format, shared, out);
+    }
+
+    /// Executes a request, answers it from a copy, or defers it.
+    #[inline(never)]
+    fn route(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        primary: Primary,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        match primary {
+            _ if self.has_deferred(request.key.hash) => {
+                self.defer(request, placed, format, shared, out)
+            }
+            Primary::Me
+                if self.client.front().remotes.reads_through() && self.lacks_item(request) =>
+            {
+                self.defer(request, placed, format, shared, out);
+            }
+            Primary::Me if request.reads() || self.worker.write_refusal().is_none() => {
+                let executed =
+                    self.execute(Role::Primary, request, Some(placed), format, shared, out);
+                debug_assert!(executed.is_ok(), "the primary executes every request");
+            }
+            // `me` shows what the primary knows of an item.
+            Primary::Other(primary) if request.reads() && !request.wanted.footprint => {
+                self.read_from_copy(request, placed, format, primary, out);
+            }
+            _ => self.defer(request, placed, format, shared, out),
+        }
+    }
+
+    /// Whether a request finds nothing here, and might find something in the old fleet.
+    #[inline(never)]
+    fn lacks_item(&self, request: &Request<'_>) -> bool {
+        let store = self.worker.store();
+        depends_on_old_item(request) && store.peek(request.key, self.worker.now(), |_| ()).is_none()
+    }
+
+    /// Answers a read from this node's replica or mirror, if that is known to be current.
+    fn read_from_copy(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        format: &ReplyFormat<'_>,
+        primary: NodeId,
+        out: &mut Output,
+    ) {
+        let worker = self.worker;
+        let key = request.key;
+        let has_read_lease = worker.router().has_read_lease(placed);
+        if has_read_lease
+            && worker.router().owns(placed)
+            && self.execute(Role::ReplicaRead, request, Some(placed), format, None, out).is_ok()
+        {
+            return worker.counters().reads_from_replica.add(1);
+        }
+
+        let now = worker.now();
+        match worker.mirrors().look_up(
+            key,
+            CopyAccess { primary, has_read_lease, now },
+            worker.store(),
+        ) {
+            MirrorLookup::Current(mirror) => {
+                let response = mirror.response(now);
+                let value = response.has_value(request.wanted).then(|| mirror.value());
+                render(request, format, &response, value, out);
+                self.accounting.record(request, Dialect::of(format), &response);
+                worker.sample(key, || SampledOp::MirrorRead(mirror.value().len()));
+                worker.counters().reads_from_mirror.add(1);
+            }
+            MirrorLookup::Fetch(fetch) if request.wanted.value == WantedValue::Yes => {
+                self.defer(request, placed, format, None, out);
+                self.unfinished().requests.mirror_last(fetch);
+            }
+            MirrorLookup::Fetch(_) | MirrorLookup::NotMirrored => {
+                self.defer(request, placed, format, None, out);
+            }
+        }
+    }
+
+    /// Leaves a request to the end of the batch, and a gap for its reply.
+    fn defer(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) {
+        let at = out.bytes().len();
+        let unfinished = self.unfinished();
+        // A batch has either a single request, or many. Growing step by step would be slow.
+        if unfinished.requests.len() == 2 {
+            unfinished.requests.reserve(PREFETCH_MAX, request.key.bytes().len());
+            unfinished.gaps.reserve(PREFETCH_MAX);
+        }
+        unfinished.requests.push(request, shared);
+        unfinished.requests.place_last(*placed);
+        unfinished.gaps.push(at..at, format, Awaited::Response);
+    }
+
+    /// Whether a request for this key has been deferred, so that later ones have to follow it.
+    fn has_deferred(&self, hash: KeyHash) -> bool {
+        self.unfinished.as_ref().is_some_and(|unfinished| unfinished.requests.has_key(hash))
+    }
+
+    /// Executes a request here, counts it and writes its reply, which then waits for any copies.
+    fn execute(
+        &mut self,
+        role: Role,
+        request: &Request<'_>,
+        placed: Option<&PlacedKey>,
+        format: &ReplyFormat<'_>,
+        shared: Option<&SharedValue>,
+        out: &mut Output,
+    ) -> Result<(), NotPrimary> {
+        let mut tracked;
+        let format = match format {
+            ReplyFormat::Meta(meta)
+                if meta.asks_for_tracking()
+                    && role == Role::Primary
+                    && matches!(request.op, Op::Get(Get { touch: None, .. }))
+                    && self.accounting.track_read(request.key.bytes()) =>
+            {
+                tracked = *meta;
+                tracked.confirm_tracking();
+                &ReplyFormat::Meta(tracked)
+            }
+            _ => format,
+        };
+        let from = out.bytes().len();
+        let executed = self.executor.execute(role, request, placed, shared, |response, item| {
+            format.render_with_value(request, response, out, |out| out.value(item));
+        });
+        let Ok(ExecutedRequest { response, copies }) = &executed else { return Err(NotPrimary) };
+        if !response.has_value(request.wanted) {
+            format.render(request, response, out.bytes());
+        }
+        self.accounting.record(request, Dialect::of(format), response);
+        if !copies.is_empty() {
+            let reply = from..out.bytes().len();
+            self.unfinished().gaps.push(reply, format, Awaited::Copies(*copies));
+        }
+        Ok(())
+    }
+
+    /// Holds back the `reply` to a flush until the other nodes have flushed too. The batch must have
+    /// nothing else to wait for, and has to end here.
+    pub(super) fn await_flush(
+        &mut self,
+        order: FlushOrder,
+        format: &ReplyFormat<'_>,
+        reply: Range<usize>,
+    ) {
+        let unfinished = self.unfinished();
+        unfinished.flush = Some(order);
+        unfinished.gaps.push(reply, format, Awaited::Flush);
+    }
+
+    /// Notes that the batch has waited behind one that ran into its deadline.
+    pub(super) fn mark_overdue(&mut self) {
+        if let Some(unfinished) = &mut self.unfinished {
+            unfinished.requests.mark_overdue();
+        }
+    }
+
+    /// Whether the batch has requests or copies to send.
+    pub(super) fn has_work_for_others(&self) -> bool {
+        self.unfinished.is_some() || self.executor.has_copies()
+    }
+
+    /// Whether the batch has to end, because it holds enough replies or messages.
+    #[inline]
+    pub(super) fn is_full(&self, out: &Output) -> bool {
+        out.len() >= OUTPUT_BYTES_HIGH || self.is_clustered && self.has_enough_to_send()
+    }
+
+    fn has_enough_to_send(&self) -> bool {
+        self.executor.is_full()
+            || self.unfinished.as_ref().is_some_and(|unfinished| {
+                let requests = &unfinished.requests;
+                requests.is_full()
+                    || requests.bytes() + self.executor.copied_bytes() >= BATCH_BYTES_HIGH
+            })
+    }
+
+    /// Sends what the batch has for other nodes. Returns the gaps in its replies, if it has any, and
+    /// what is going to fill them.
+    #[inline]
+    pub(super) fn end(self) -> Option<(Gaps, Forwarding)> {
+        if !self.is_clustered {
+            return None;
+        }
+        let copies = self.executor.finish();
+        let PendingWork { requests, gaps, flush } = *self.unfinished?;
+        let FrontEnd { flushes, remotes, .. } = self.client.front();
+        let forwarding = match flush {
+            Some(order) => Forwarding::flush(self.client.worker(), flushes, order),
+            None => Forwarding::start(self.client.worker(), remotes, requests, copies),
+        };
+        Some((gaps, forwarding))
+    }
+
+    fn unfinished(&mut self) -> &mut PendingWork {
+        self.unfinished.get_or_insert_with(|| {
+            let requests = DeferredRequests::new(self.worker.now());
+            Box::new(PendingWork { requests, gaps: Gaps::default(), flush: None })
+        })
+    }
+}

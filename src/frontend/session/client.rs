@@ -1,0 +1,127 @@
+//! The client of a session, as its commands see it.
+
+use crate::front_end::{FrontEnd, ThreadFrontEnd};
+use ringcached_access::Rights;
+use ringcached_connections::{ClientAddress, ConnectionRecord, Output};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Accounting, Worker};
+use ringcached_telemetry::{BatchMarks, Counters, Requester};
+use std::fmt;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use tracing::info;
+
+/// A connection, and the worker that serves it.
+#[derive(Clone, Copy)]
+pub(super) struct ClientContext<'a> {
+    thread: &'a ThreadFrontEnd,
+    /// None without a socket.
+    connection: Option<&'a ConnectionRecord>,
+}
+
+impl<'a> ClientContext<'a> {
+    #[inline]
+    pub(super) fn new(
+        thread: &'a ThreadFrontEnd,
+        connection: Option<&'a ConnectionRecord>,
+    ) -> Self {
+        Self { thread, connection }
+    }
+
+    #[inline]
+    pub(super) fn worker(self) -> &'a Rc<Worker> {
+        &self.thread.worker
+    }
+
+    #[inline]
+    pub(super) fn front(self) -> &'a FrontEnd {
+        &self.thread.front
+    }
+
+    #[inline]
+    pub(super) fn marks(self) -> &'a BatchMarks {
+        &self.thread.marks
+    }
+
+    #[inline]
+    pub(super) fn counters(self) -> &'a Counters {
+        self.worker().counters()
+    }
+
+    #[inline]
+    pub(super) fn accounting(self) -> Accounting<'a> {
+        Accounting::of_client(self.worker(), self.connection_id())
+    }
+
+    /// When the current batch began.
+    pub(super) fn now(self) -> Timestamp {
+        self.worker().now()
+    }
+
+    /// The number of the connection; zero without a socket.
+    #[inline]
+    pub(super) fn connection_id(self) -> u64 {
+        self.connection.map_or(0, |connection| connection.id)
+    }
+
+    pub(super) fn peer(self) -> &'a ClientAddress {
+        self.connection.map_or(&ClientAddress::Unix, |connection| &connection.peer)
+    }
+
+    /// The rights that come with the port or socket that the client has connected to, if any.
+    pub(super) fn listener_rights(self) -> Option<&'a Arc<Rights>> {
+        let listener = &*self.connection?.listener;
+        let mut all = self.front().settings.listener_rights.iter();
+        all.find_map(|(name, rights)| (name == listener).then_some(rights))
+    }
+
+    /// Whether the client may be sent to other nodes. Their main ports would not keep it to its
+    /// prefixes, and its next `flush_all` would empty the whole cache.
+    pub(super) fn may_discover_nodes(self) -> bool {
+        self.listener_rights().is_none()
+    }
+
+    /// The client's address; none if it does not use TCP.
+    pub(super) fn address(self) -> Option<SocketAddr> {
+        self.peer().socket_address()
+    }
+
+    /// The client, for a log line about its command. None if the log named it a moment ago.
+    pub(super) fn requester(self, command: &str) -> Option<Requester> {
+        self.front().requesters.find(command, self.address(), self.worker().clock().now())
+    }
+
+    /// Logs a command that changes how this node works.
+    pub(super) fn log_change(self, command: &str, change: impl fmt::Display) {
+        if let Some(client) = self.requester(command) {
+            info!("{command} by {client}: {change}");
+        }
+    }
+}
+
+/// The result of one step through the input. Each number is the bytes of input consumed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The request is answered.
+    Done(usize),
+    /// The request is refused, and the `rest` of it has to be skipped as it arrives.
+    Skip { used: usize, rest: usize },
+    /// The request is incomplete: more input is needed.
+    Partial,
+    /// The replies so far must go out before the session can continue.
+    FlushReplies(usize),
+    /// A value of `len` bytes follows, and is read into a buffer of its own.
+    Value { used: usize, len: usize },
+    /// The session can only continue once the password of a login has been checked.
+    AwaitLogin(usize),
+    /// The connection ends. After a client's error, the faulty bytes do not count as consumed.
+    Close(usize),
+}
+
+/// Writes a reply, unless the client wants none.
+pub(super) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
+    if !noreply {
+        out.bytes().extend_from_slice(text);
+    }
+}

@@ -1,0 +1,357 @@
+//! Checks the requests of a client before they are executed: rate limits, logins and rights.
+//!
+//! A connection without any of them has no gate. Requests from other nodes were checked by the node
+//! that received them.
+
+use super::client::{ClientContext, Step, answer};
+use super::login::{CREDENTIALS_BYTES_MAX, Login, credentials};
+use super::permissions::{self, Denial};
+use ringcached_access::{ActiveUser, Allowance, Rights, Users};
+use ringcached_connections::Output;
+use ringcached_protocol::item::{Get, Op, Request, Wanted};
+use ringcached_protocol::memcache::binary::{
+    BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary,
+};
+use ringcached_protocol::memcache::text::{self, AdminCommand, Command};
+use ringcached_protocol::memcache::{ItemCommand, ItemRequest, line_of, meta};
+use std::sync::Arc;
+use std::task::Waker;
+use tracing::warn;
+
+/// The reply to a request beyond the limit.
+const TOO_MANY: &[u8] = b"SERVER_ERROR too many requests a second\r\n";
+
+/// What the requests of one connection have to pass. A check returns none to let a request through.
+/// Otherwise it has dealt with the request, and returns the step.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    allowance: Allowance,
+    /// Whether the request at the start of the input has been counted.
+    is_counted: bool,
+    /// The user of the connection; none if the node has no users.
+    login: Option<Login>,
+    /// The rights of a listener for prefixes. They take the place of a login.
+    listener_rights: Option<Arc<Rights>>,
+    /// Whether no request can be refused: there is no limit, and the user has all rights.
+    is_open: bool,
+}
+
+/// A text line at the start of the input.
+#[derive(Clone, Copy)]
+pub(super) struct InputLine<'a> {
+    pub(super) input: &'a [u8],
+    /// The length of the line with its end.
+    pub(super) used: usize,
+    /// None if the line is invalid.
+    pub(super) command: Option<&'a Command<'a>>,
+    /// Whether some of its keys have been answered, after it had passed once.
+    pub(super) is_resumed: bool,
+}
+
+impl InputLine<'_> {
+    fn text(&self) -> &[u8] {
+        line_of(&self.input[..self.used])
+    }
+
+    /// Answers the line without executing it, and skips its value.
+    fn refuse(&self, is_quiet: bool, reply: &[u8], out: &mut Output) -> Step {
+        answer(is_quiet, reply, out);
+        Step::Skip { used: self.used, rest: text::claimed_body(self.text()).unwrap_or(0) }
+    }
+}
+
+impl Gate {
+    /// Starts over as a client that has not logged in by password, but shows a certificate with
+    /// these names.
+    pub(super) fn identify(&mut self, users: &Users, names: Vec<String>) {
+        self.login = Some(Login::new(users, names));
+        self.apply_user();
+    }
+
+    pub(super) fn limit_to(&mut self, rights: &Arc<Rights>) {
+        self.listener_rights = Some(Arc::clone(rights));
+    }
+
+    pub(super) fn set_allowance(&mut self, allowance: Allowance) {
+        self.allowance = allowance;
+        self.apply_user();
+    }
+
+    /// Takes over changes of the users. Returns whether there are any.
+    #[inline]
+    pub(super) fn renew(&mut self, users: &Users) -> bool {
+        let has_changed = self.login.as_mut().is_some_and(|login| login.renew(users));
+        if has_changed {
+            self.apply_user();
+        }
+        has_changed
+    }
+
+    /// Applies the rate limit and the rights of the present user.
+    fn apply_user(&mut self) {
+        let user = self.login.as_ref().and_then(Login::user);
+        self.allowance.user = user.and_then(|user| user.bucket.clone());
+        // A client without a login may still want to log in.
+        let has_all_rights =
+            user.is_some_and(|user| !user.is_default && user.user.rights.are_all());
+        self.is_open = has_all_rights && self.allowance.is_unlimited();
+    }
+
+    #[inline]
+    fn user(&self) -> Option<&Arc<ActiveUser>> {
+        self.login.as_ref()?.user()
+    }
+
+    /// None if the client needs no rights, or has yet to log in.
+    #[inline]
+    pub(super) fn rights(&self) -> Option<&Rights> {
+        self.user().map(|user| &user.user.rights).or(self.listener_rights.as_deref())
+    }
+
+    pub(super) fn is_admin(&self) -> bool {
+        self.user().is_some_and(|user| permissions::is_admin(&user.user.rights))
+    }
+
+    /// Whether the client must not win the right to recache an item, because it may not write it.
+    /// Those who could refill the item would wait for it in vain.
+    #[inline]
+    pub(super) fn must_yield_recache(&self) -> bool {
+        self.user().is_some_and(|user| !permissions::may_write(&user.user.rights))
+    }
+
+    /// Remembers whether the request stays in the input, so that it is counted once.
+    #[inline]
+    pub(super) fn note_step(&mut self, step: Step) {
+        self.is_counted = matches!(step, Step::Partial | Step::FlushReplies(0));
+    }
+
+    /// Checks a request for one item.
+    #[inline]
+    pub(super) fn check_item(
+        &mut self,
+        client: ClientContext<'_>,
+        request: &ItemRequest<'_>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        if self.is_open {
+            return None;
+        }
+        match &request.command {
+            ItemCommand::Text(command) => {
+                let input = request.input();
+                let used = request.head_len;
+                let line = InputLine { input, used, command: Some(command), is_resumed: false };
+                self.check_text(client, line, Some(request), out)
+            }
+            ItemCommand::Binary(binary) => self.check_packet(client, binary, Some(request), out),
+        }
+    }
+
+    /// Checks a line that is no request for exactly one item.
+    pub(super) fn check_line(
+        &mut self,
+        client: ClientContext<'_>,
+        line: InputLine<'_>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        if self.is_open { None } else { self.check_text(client, line, None, out) }
+    }
+
+    /// Checks a binary request that concerns no item.
+    pub(super) fn check_binary(
+        &mut self,
+        client: ClientContext<'_>,
+        request: &BinaryRequest<'_>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        if self.is_open { None } else { self.check_packet(client, request, None, out) }
+    }
+
+    fn check_text(
+        &mut self,
+        client: ClientContext<'_>,
+        line: InputLine<'_>,
+        item: Option<&ItemRequest<'_>>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        if let Some(command) = line.command
+            && let Some(requests) = self.exceeds_limit(client, || requests_of(command))
+        {
+            count_refused(client, item, Some(command), requests);
+            return Some(line.refuse(command.noreply() || is_quiet_read(command), TOO_MANY, out));
+        }
+        let denial = self.rights().zip(line.command).filter(|_| !line.is_resumed).and_then(
+            |(rights, command)| permissions::denial(rights, command, item.map(|it| it.key().key)),
+        );
+        if self.is_login(line, denial) && !is_denied_write(line, denial) {
+            let step = self.login.as_mut()?.by_set(client, line.input, line.used, out);
+            self.apply_user();
+            return Some(step);
+        }
+        let denial = denial?;
+        let name = line.text().split(|&byte| byte == b' ').next().unwrap_or_default();
+        self.note_denial(client, &String::from_utf8_lossy(name), denial);
+        let advice =
+            if self.user().is_some_and(|user| user.is_default) { "; log in first" } else { "" };
+        let reply = format!("CLIENT_ERROR permission denied: {denial}{advice}\r\n");
+        Some(line.refuse(line.command?.noreply(), reply.as_bytes(), out))
+    }
+
+    /// Whether a line is an attempt to log in, or needs a login first.
+    ///
+    /// If clients without a login have rights, a login is a `set` of the key `auth`, or one that
+    /// cannot be meant otherwise: it is not allowed, or not even valid.
+    fn is_login(&self, line: InputLine<'_>, denial: Option<Denial>) -> bool {
+        let Some(login) = &self.login else { return false };
+        let Some(user) = login.user() else { return true };
+        if !user.is_default || !line.input.starts_with(b"set ") {
+            return false;
+        }
+        let is_other = match line.command {
+            Some(Command::Store(head)) => head.key.bytes() != b"auth" && denial.is_none(),
+            _ => false,
+        };
+        !is_other && text::claimed_body(line.text()).is_some()
+    }
+
+    fn check_packet(
+        &mut self,
+        client: ClientContext<'_>,
+        request: &BinaryRequest<'_>,
+        item: Option<&ItemRequest<'_>>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        let denial = match self.login.as_ref().map(Login::user) {
+            Some(None) if !is_allowed_before_login(request.verb) => {
+                binary::status(out.bytes(), &request.header, Status::Unauthenticated);
+                return Some(Step::Close(0));
+            }
+            _ => self.rights().and_then(|rights| permissions::denial_of_binary(rights, request)),
+        };
+        let is_counted = !matches!(request.verb, Verb::Noop | Verb::Quit);
+        if let Some(requests) = self.exceeds_limit(client, || u32::from(is_counted)) {
+            count_refused(client, item, None, requests);
+            // A refused quiet read looks like a miss. Writes always get an error reply.
+            if !(request.quiet && matches!(request.verb, Verb::Get { .. })) {
+                binary::status(out.bytes(), &request.header, Status::Busy);
+            }
+        } else {
+            self.note_denial(client, request.name(), denial?);
+            binary::status(out.bytes(), &request.header, Status::Unauthenticated);
+        }
+        Some(Step::Skip { used: HEADER_BYTES, rest: request.header.body_len })
+    }
+
+    /// Counts requests against the rate limits. Returns their number if a limit refuses them. A
+    /// request that was counted before is admitted again.
+    fn exceeds_limit(
+        &self,
+        client: ClientContext<'_>,
+        requests: impl FnOnce() -> u32,
+    ) -> Option<u32> {
+        if self.is_counted || self.allowance.is_unlimited() {
+            return None;
+        }
+        let requests = requests();
+        if self.allowance.admits(requests, client.worker().clock().elapsed()) {
+            return None;
+        }
+        client.counters().rate_limited.add(requests.into());
+        Some(requests)
+    }
+
+    /// Counts a request that the rights of the user do not allow, and logs it.
+    fn note_denial(&self, client: ClientContext<'_>, command: &str, denial: Denial) {
+        client.counters().requests_denied.add(1);
+        let role = match (self.user(), &self.listener_rights) {
+            (Some(user), _) => format!("as user {}", String::from_utf8_lossy(&user.user.name)),
+            (None, Some(rights)) => format!("on the port for {}", rights.keys),
+            (None, None) => return,
+        };
+        let denied = format!("{command} {role}");
+        if let Some(client) = client.front().denials.find(&denied, client.address(), client.now()) {
+            warn!("{command} by {client} {role} was denied: {denial}");
+        }
+    }
+
+    /// Handles a SASL request at the start of the input.
+    pub(super) fn log_in_by_sasl(
+        &mut self,
+        client: ClientContext<'_>,
+        request: &BinaryRequest<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Option<Step> {
+        let step = self.login.as_mut()?.by_sasl(client, request, input, out);
+        self.apply_user();
+        Some(step)
+    }
+
+    /// Goes on with a login whose password was being checked, if there is one.
+    #[inline]
+    pub(super) fn continue_login(
+        &mut self,
+        client: ClientContext<'_>,
+        out: &mut Output,
+    ) -> Option<Step> {
+        let login = self.login.as_mut().filter(|login| login.is_pending())?;
+        let step = login.answer_if_checked(client, 0, out);
+        self.apply_user();
+        Some(step)
+    }
+
+    /// Whether a pending login has had its password checked. If not, `waker` is woken when it has.
+    pub(super) fn is_login_checked(&mut self, waker: &Waker) -> bool {
+        self.login.as_mut().is_some_and(|login| login.is_checked(waker))
+    }
+}
+
+/// Counts requests that a rate limit has refused as errors of their kind.
+fn count_refused(
+    client: ClientContext<'_>,
+    item: Option<&ItemRequest<'_>>,
+    command: Option<&Command<'_>>,
+    requests: u32,
+) {
+    let (op, wanted) = match (item, command) {
+        (Some(item), _) => {
+            let (Request { op, wanted, .. }, _) = item.translate(b"", client.now());
+            (op, wanted)
+        }
+        (None, Some(Command::Read(read))) => {
+            (Op::Get(Get { touch: read.touch_at(client.now()), ..Get::default() }), Wanted::VALUE)
+        }
+        (None, _) => return,
+    };
+    client.accounting().count_errors(&op, wanted, requests);
+}
+
+/// Whether a `set` that only a login allows is no attempt to log in: it has another key than `auth`,
+/// and no name and password as its value.
+fn is_denied_write(line: InputLine<'_>, denial: Option<Denial>) -> bool {
+    let (Some(_), Some(Command::Store(head))) = (denial, line.command) else { return false };
+    let len = text::claimed_body(line.text()).unwrap_or(0);
+    let value = line.input[line.used..].get(..len);
+    let is_no_login = || value.is_some_and(|value| credentials(value).is_none());
+    head.key.bytes() != b"auth" && (len > CREDENTIALS_BYTES_MAX || is_no_login())
+}
+
+/// How many requests a line counts as. Lines that end a batch or a connection count nothing, since
+/// the client waits for them.
+fn requests_of(command: &Command<'_>) -> u32 {
+    match command {
+        Command::Read(read) => read.keys.count() as u32,
+        Command::MetaNoop | Command::Admin(AdminCommand::Quit) => 0,
+        _ => 1,
+    }
+}
+
+/// Whether the client takes a missing reply as a miss.
+fn is_quiet_read(command: &Command<'_>) -> bool {
+    matches!(command, Command::Meta(meta::MetaCommand::Get(request)) if request.flags.quiet())
+}
+
+/// Whether a binary request is allowed before a login.
+fn is_allowed_before_login(verb: Verb) -> bool {
+    matches!(verb, Verb::SaslList | Verb::SaslAuth | Verb::Version)
+}

@@ -1,0 +1,209 @@
+//! The user of a connection, and its logins: by the first `set` of a text connection, by SASL, or
+//! by a TLS certificate.
+
+use super::client::{ClientContext, Step};
+use ringcached_access::{ActiveUser, LoginResult, Users};
+use ringcached_connections::Output;
+use ringcached_protocol::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
+use ringcached_protocol::memcache::text::{claimed_body, reply};
+use ringcached_protocol::memcache::{Tokens, line_of};
+use std::sync::Arc;
+use std::task::Waker;
+use tracing::warn;
+
+/// Maximum bytes of a user name and password together, with their separator.
+pub const CREDENTIALS_BYTES_MAX: usize = 2048;
+
+/// Maximum bytes of a SASL message, which has to fit into the connection's input.
+const SASL_BYTES_MAX: usize = 64 << 10;
+
+/// The user of a connection.
+#[derive(Debug)]
+pub(super) struct Login {
+    /// None if the client has to log in first.
+    user: Option<Arc<ActiveUser>>,
+    /// The names in the client's certificate.
+    names: Vec<String>,
+    /// The version of the users that `user` is one of.
+    version: u64,
+    pending: Option<Box<PendingLogin>>,
+}
+
+/// A login whose password may still have to be checked.
+#[derive(Debug)]
+struct PendingLogin {
+    result: LoginResult,
+    /// The name that the client gave.
+    name: Box<[u8]>,
+    /// The header of a binary request.
+    header: Option<Header>,
+}
+
+impl Login {
+    /// The state of a client that has not logged in by password, but may show a certificate with
+    /// these names.
+    pub(super) fn new(users: &Users, names: Vec<String>) -> Self {
+        let user = users.without_password(&names);
+        Self { version: users.version(), user, names, pending: None }
+    }
+
+    /// The user whose rights the client has.
+    #[inline]
+    pub(super) fn user(&self) -> Option<&Arc<ActiveUser>> {
+        self.user.as_ref()
+    }
+
+    /// Takes over changes of the users. Returns whether there are any.
+    #[inline]
+    pub(super) fn renew(&mut self, users: &Users) -> bool {
+        let is_outdated = self.version != users.version();
+        if is_outdated {
+            self.version = users.version();
+            self.set_user(users, self.user.clone());
+        }
+        is_outdated
+    }
+
+    /// Handles the line in the first `used` bytes of the input, from a client that has not logged
+    /// in yet. Only a `set` is accepted, of any key, with name and password as its value.
+    pub(super) fn by_set(
+        &mut self,
+        client: ClientContext<'_>,
+        input: &[u8],
+        used: usize,
+        out: &mut Output,
+    ) -> Step {
+        let line = line_of(&input[..used]);
+        let name = Tokens::new(line).next();
+        if matches!(name, Some(b"mn" | b"quit")) {
+            return Step::Close(used);
+        }
+        let Some(len) = claimed_body(line).filter(|_| name == Some(b"set")) else {
+            out.bytes().extend_from_slice(reply::UNAUTHENTICATED);
+            return Step::Skip { used, rest: claimed_body(line).unwrap_or(0) };
+        };
+        if len <= CREDENTIALS_BYTES_MAX {
+            let Some(body) = input.get(used..used + len) else { return Step::Partial };
+            if let Some((name, password)) = credentials(body) {
+                self.check_password(client, name, password, None);
+                return self.answer_if_checked(client, used + len, out);
+            }
+        }
+        self.finish(client, None);
+        out.bytes().extend_from_slice(reply::BAD_AUTHENTICATION);
+        Step::Skip { used, rest: len }
+    }
+
+    /// SASL PLAIN: an authorization identity, a name and a password, separated by zero bytes.
+    pub(super) fn by_sasl(
+        &mut self,
+        client: ClientContext<'_>,
+        request: &BinaryRequest<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Step {
+        let header = request.header;
+        if request.value_len > SASL_BYTES_MAX {
+            binary::status(out.bytes(), &header, Status::Invalid);
+            return Step::Close(0);
+        }
+        let used = header.head_len() + request.value_len;
+        let Some(value) = input.get(header.head_len()..used) else { return Step::Partial };
+        let mut parts = value.splitn(3, |&byte| byte == 0).skip(1);
+        if let (b"PLAIN", Some(name), Some(password)) = (request.key, parts.next(), parts.next()) {
+            self.check_password(client, name, password, Some(header));
+            return self.answer_if_checked(client, used, out);
+        }
+        self.finish(client, None);
+        binary::status(out.bytes(), &header, Status::Unauthenticated);
+        Step::Done(used)
+    }
+
+    fn check_password(
+        &mut self,
+        client: ClientContext<'_>,
+        name: &[u8],
+        password: &[u8],
+        header: Option<Header>,
+    ) {
+        self.pending = client.front().settings.users.as_ref().map(|users| {
+            let result = users.log_in(name, password, client.peer());
+            Box::new(PendingLogin { result, name: name.into(), header })
+        });
+    }
+
+    #[inline]
+    pub(super) fn is_pending(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Whether a pending login has had its password checked. If not, `waker` is woken when it has.
+    pub(super) fn is_checked(&mut self, waker: &Waker) -> bool {
+        self.pending.as_mut().is_some_and(|pending| pending.result.is_over(waker))
+    }
+
+    /// Answers the pending login if its password has been checked. Its request takes `used` bytes of
+    /// the input.
+    pub(super) fn answer_if_checked(
+        &mut self,
+        client: ClientContext<'_>,
+        used: usize,
+        out: &mut Output,
+    ) -> Step {
+        let checked = self.pending.take_if(|it| matches!(it.result, LoginResult::Done(_)));
+        let Some(PendingLogin { result: LoginResult::Done(found), name, header }) =
+            checked.map(|pending| *pending)
+        else {
+            return Step::AwaitLogin(used);
+        };
+        let has_succeeded = self.finish(client, found);
+        let out = out.bytes();
+        match (header, has_succeeded) {
+            (None, true) => out.extend_from_slice(reply::STORED),
+            (None, false) => out.extend_from_slice(reply::AUTHENTICATION_FAILURE),
+            (Some(header), true) => binary::value(out, &header, 0, b"Authenticated"),
+            (Some(header), false) => binary::status(out, &header, Status::Unauthenticated),
+        }
+        if !has_succeeded {
+            log_failure(client, &name);
+        }
+        Step::Done(used)
+    }
+
+    /// Ends a login with this user, or none if it has failed. A failed one also ends an earlier
+    /// login. Returns whether it has succeeded.
+    fn finish(&mut self, client: ClientContext<'_>, user: Option<Arc<ActiveUser>>) -> bool {
+        let users = client.front().settings.users.as_ref();
+        let has_succeeded = users.is_some_and(|users| self.set_user(users, user));
+        client.counters().auth_cmds.add(1);
+        client.counters().auth_errors.add(u64::from(!has_succeeded));
+        has_succeeded
+    }
+
+    /// Logs in as a user whose password the client has given, and returns whether that user still
+    /// has it. If not, the client keeps the rights that it has without a password.
+    fn set_user(&mut self, users: &Users, user: Option<Arc<ActiveUser>>) -> bool {
+        let user = user.and_then(|user| users.renewed(&user));
+        let is_known = user.is_some();
+        self.user = user.or_else(|| users.without_password(&self.names));
+        is_known
+    }
+}
+
+/// Logs a failed login, for each machine once in a while: names can be guesses.
+fn log_failure(client: ClientContext<'_>, name: &[u8]) {
+    if let Some(client) =
+        client.front().denials.find("login", client.address(), client.worker().clock().now())
+    {
+        let name = String::from_utf8_lossy(name);
+        let name = name.escape_debug();
+        warn!("login by {client} as user {name} failed: wrong name or password");
+    }
+}
+
+/// The name and the password in the value of a `set`, with a space between them.
+pub(super) fn credentials(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    let value = body.strip_suffix(b"\r\n")?;
+    let space = value.iter().position(|&byte| byte == b' ')?;
+    Some((&value[..space], &value[space + 1..]))
+}

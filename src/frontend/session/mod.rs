@@ -1,0 +1,517 @@
+//! Answers the requests of one connection: bytes in, bytes out, no I/O. Nothing in this module ever
+//! blocks.
+//!
+//! A command for an item is parsed once, passes the [`Gate`], and becomes a request in a [`RequestBatch`].
+//! If the batch needs other nodes, the session keeps it as a [`WaitingBatch`], and reads nothing
+//! more until its replies are out. Commands that concern no item are in [`admin`].
+
+pub(crate) mod admin;
+pub(crate) mod batch;
+mod client;
+mod gaps;
+mod gate;
+mod items;
+pub(crate) mod login;
+mod parsed;
+mod permissions;
+mod timing;
+mod waiting;
+
+use crate::front_end::ThreadFrontEnd;
+use crate::settings::Binding;
+use admin::Sequel;
+use admin::item_dump::ItemDump;
+use batch::RequestBatch;
+use client::{ClientContext, Step, answer};
+use gate::{Gate, InputLine};
+use parsed::ParsedRequests;
+use ringcached_connections::{ConnectionHandler, ConnectionRecord, Next, Output, Progress};
+use ringcached_protocol::item::KEY_BYTES_MAX;
+use ringcached_protocol::memcache::binary::{
+    self, HEADER_BYTES, Head, InvalidRequest, Status, Verb,
+};
+use ringcached_protocol::memcache::text::{self, Command, Read, Refusal};
+use ringcached_protocol::memcache::{ItemRequest, Line, Protocol, Tokens, meta};
+use ringcached_telemetry::Watcher;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Instant;
+use timing::BatchTimer;
+use waiting::WaitingBatch;
+
+/// The shortest line that memcached accepts as a command, its end included.
+const LINE_BYTES_MIN: usize = 4;
+
+/// Handles the requests of one connection. An idle session takes at most 64 bytes, because there may
+/// be ten thousand of them.
+#[derive(Debug)]
+pub struct Session {
+    thread: Rc<ThreadFrontEnd>,
+    /// None without a socket.
+    connection: Option<Arc<ConnectionRecord>>,
+    input: InputState,
+}
+
+/// Where a session stands in its input.
+#[derive(Debug, Default)]
+struct InputState {
+    protocol: Option<Protocol>,
+    /// Bytes of the first input line already searched for the line's end.
+    searched: u32,
+    /// Bytes of the first input line whose keys are already answered.
+    answered: u32,
+    /// Bytes still to arrive that are skipped, such as a refused value.
+    skip_bytes: usize,
+    /// The version of the rate limits that the gate knows.
+    limits_version: u16,
+    /// The input that is left arrived with a batch that has run into its deadline.
+    is_overdue: bool,
+    gate: Option<Box<Gate>>,
+    unfinished: Option<Box<Unfinished>>,
+    waiting: Option<Box<WaitingBatch>>,
+}
+
+/// A request that takes more than one step.
+#[derive(Debug)]
+enum Unfinished {
+    /// The head of a write whose large value is still to arrive.
+    Value(Vec<u8>),
+    Dump(ItemDump),
+    /// The connection only watches from now on.
+    Watch(Arc<Watcher>),
+}
+
+impl Session {
+    /// Creates a session on the calling thread. Tests and the simulation have no `connection`.
+    pub fn new(thread: &Rc<ThreadFrontEnd>, connection: Option<&Arc<ConnectionRecord>>) -> Self {
+        let protocol = match thread.front.settings.binding {
+            Binding::Auto => None,
+            Binding::Text => Some(Protocol::Text),
+            Binding::Binary => Some(Protocol::Binary),
+        };
+        let input = InputState { protocol, ..InputState::default() };
+        let mut session =
+            Self { thread: Rc::clone(thread), connection: connection.cloned(), input };
+        session.identify(Vec::new());
+        session
+    }
+
+    fn watcher(&self) -> Option<&Arc<Watcher>> {
+        match self.input.unfinished.as_deref() {
+            Some(Unfinished::Watch(watcher)) => Some(watcher),
+            _ => None,
+        }
+    }
+}
+
+impl ConnectionHandler for Session {
+    fn identify(&mut self, names: Vec<String>) {
+        let client = ClientContext::new(&self.thread, self.connection.as_deref());
+        if let Some(rights) = client.listener_rights() {
+            self.input.gate.get_or_insert_default().limit_to(rights);
+        } else if let Some(users) = &self.thread.front.settings.users {
+            self.input.gate.get_or_insert_default().identify(users, names);
+        }
+    }
+
+    fn input_ready_since(&mut self, since: Option<Instant>) {
+        self.thread.marks.set_ready_since(since);
+    }
+
+    fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
+        let _batch = self.thread.worker.begin_client_batch();
+        let client = ClientContext::new(&self.thread, self.connection.as_deref());
+        let state = &mut self.input;
+        let before = out.len();
+        let Progress { used, mut next } = if state.waiting.is_some() {
+            Progress { used: 0, next: Next::Wait }
+        } else if state.renew_gate(client) {
+            let timer = BatchTimer::start(client);
+            let mut batch = RequestBatch::new(client);
+            // The input may begin with the rest of a refused value, which is no request.
+            let requests = &input[state.skip_bytes.min(input.len())..];
+            let Progress { used, next } = state.run(&mut batch, input, out);
+            if state.is_overdue {
+                batch.mark_overdue();
+                state.is_overdue = next == Next::Write && used < input.len();
+            }
+            Progress { used, next: state.end_batch(batch, timer, requests, next, out) }
+        } else {
+            return Progress { used: input.len(), next: Next::Close };
+        };
+        if state.waiting.is_some() {
+            next = state.write_waiting(client, &input[used..], out);
+        }
+        client.counters().bytes_read.add(used as u64);
+        client.counters().bytes_written.add(out.len().saturating_sub(before) as u64);
+        Progress { used, next }
+    }
+
+    fn body_buffer(&mut self, bytes: usize) -> Vec<u8> {
+        self.thread.worker.store().value_buffer(bytes)
+    }
+
+    fn recycle_buffer(&mut self, buffer: Vec<u8>) {
+        self.thread.worker.store().recycle_buffer(buffer);
+    }
+
+    fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
+        let _batch = self.thread.worker.begin_client_batch();
+        let client = ClientContext::new(&self.thread, self.connection.as_deref());
+        let state = &mut self.input;
+        let Some(Unfinished::Value(head)) = state.unfinished.take().map(|request| *request) else {
+            return Progress { used: 0, next: Next::Read };
+        };
+        let timer = BatchTimer::start(client);
+        let mut batch = RequestBatch::new(client);
+        let before = out.len();
+        client.counters().bytes_read.add(body.len() as u64);
+        if let Some(command) =
+            ItemRequest::parse(state.protocol(), &head, client.worker().router().seed())
+        {
+            items::serve_large(&mut batch, &command, body, out);
+        }
+        let next = state.end_batch(batch, timer, &head, Next::Read, out);
+        client.counters().bytes_written.add(out.len().saturating_sub(before) as u64);
+        Progress { used: 0, next }
+    }
+
+    fn held(&self) -> usize {
+        self.input.waiting.as_ref().map_or(0, |waiting| waiting.held())
+    }
+
+    fn abandon(&mut self) {
+        self.input.waiting = None;
+    }
+
+    fn has_pending_output(&mut self, waker: &Waker) -> bool {
+        if let Some(waiting) = &mut self.input.waiting {
+            return waiting.is_ready(waker);
+        }
+        self.input.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker))
+            || self.watcher().is_some_and(|watcher| watcher.has_lines(waker))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if let Some(watcher) = self.watcher() {
+            self.thread.front.watch.leave(watcher);
+        }
+    }
+}
+
+impl InputState {
+    fn protocol(&self) -> Protocol {
+        self.protocol.unwrap_or(Protocol::Text)
+    }
+
+    /// Takes over changes of the users and rate limits since the last batch. Returns false if the
+    /// connection has to end, because its user may not have the rest of a long reply any more.
+    #[inline]
+    fn renew_gate(&mut self, client: ClientContext<'_>) -> bool {
+        if self.limits_version != client.front().rates.version() {
+            self.renew_allowance(client);
+        }
+        let (Some(gate), Some(users)) = (&mut self.gate, &client.front().settings.users) else {
+            return true;
+        };
+        let is_for_admins =
+            matches!(self.unfinished.as_deref(), Some(Unfinished::Dump(_) | Unfinished::Watch(_)));
+        !gate.renew(users) || !is_for_admins || gate.is_admin()
+    }
+
+    #[cold]
+    fn renew_allowance(&mut self, client: ClientContext<'_>) {
+        self.limits_version = client.front().rates.version();
+        let allowance =
+            client.front().rates.allowance(client.peer(), client.worker().clock().elapsed());
+        if self.gate.is_some() || !allowance.is_unlimited() {
+            self.gate.get_or_insert_default().set_allowance(allowance);
+        }
+    }
+
+    /// Handles requests until the input ends or the batch is full.
+    #[inline]
+    fn run(&mut self, batch: &mut RequestBatch<'_>, input: &[u8], out: &mut Output) -> Progress {
+        let mut used = 0;
+        let mut parsed = ParsedRequests::default();
+        while !batch.is_full(out) {
+            let (more, next) = match self.step(batch, &input[used..], &mut parsed, out) {
+                Step::Done(more) => (more, None),
+                Step::Skip { used, rest } => {
+                    self.skip_bytes = rest;
+                    (used, None)
+                }
+                Step::Partial => (0, Some(Next::Read)),
+                Step::FlushReplies(more) => (more, Some(Next::Write)),
+                Step::Value { used: head_len, len } => {
+                    let head = input[used..][..head_len].to_vec();
+                    self.unfinished = Some(Box::new(Unfinished::Value(head)));
+                    (head_len, Some(Next::Body(len)))
+                }
+                Step::AwaitLogin(more) => (more, Some(Next::Wait)),
+                Step::Close(more) => (more, Some(Next::Close)),
+            };
+            used += more;
+            if let Some(next) = next {
+                return Progress { used, next };
+            }
+        }
+        Progress { used, next: Next::Write }
+    }
+
+    /// Ends a batch with these requests. If it has to wait, its replies are held back, and so is
+    /// what the connection was to do `next`.
+    #[inline]
+    fn end_batch(
+        &mut self,
+        batch: RequestBatch<'_>,
+        timer: BatchTimer<'_>,
+        requests: &[u8],
+        next: Next,
+        out: &mut Output,
+    ) -> Next {
+        let Some((gaps, forwarding)) = batch.end() else {
+            timer.finish(self.protocol(), requests);
+            return next;
+        };
+        let timer = timer.begin_wait(self.protocol(), requests, &gaps);
+        let waiting = WaitingBatch::new(out.take_rest(), gaps, forwarding, timer, next);
+        self.waiting = Some(Box::new(waiting));
+        Next::Wait
+    }
+
+    /// Writes those replies of the waiting batch that are there. `rest` is the input after it.
+    fn write_waiting(&mut self, client: ClientContext<'_>, rest: &[u8], out: &mut Output) -> Next {
+        let Some(waiting) = &mut self.waiting else { return Next::Read };
+        let next = match waiting.write(client, out) {
+            ControlFlow::Continue(next) => return next,
+            ControlFlow::Break(next) => next,
+        };
+        self.is_overdue |= waiting.has_timed_out() && !rest.is_empty();
+        self.waiting = None;
+        // Requests that have already arrived are handled once these replies are out.
+        if next == Next::Read && !rest.is_empty() { Next::Write } else { next }
+    }
+
+    /// Handles one request, or part of one, at the start of the input.
+    #[inline]
+    fn step<'a>(
+        &mut self,
+        batch: &mut RequestBatch<'_>,
+        input: &'a [u8],
+        parsed: &mut ParsedRequests<'a>,
+        out: &mut Output,
+    ) -> Step {
+        let client = batch.client();
+        if self.skip_bytes > 0 && !input.is_empty() {
+            let skipped = self.skip_bytes.min(input.len());
+            self.skip_bytes -= skipped;
+            return Step::Done(skipped);
+        }
+        if self.unfinished.is_some() {
+            return self.continue_unfinished(client, input, out);
+        }
+        if let Some(step) = self.gate.as_mut().and_then(|gate| gate.continue_login(client, out)) {
+            return step;
+        }
+        let Some(&first) = input.first() else { return Step::Partial };
+        let protocol = *self.protocol.get_or_insert_with(|| Protocol::sniff(first));
+        let searched = std::mem::take(&mut self.searched) as usize;
+        match (parsed.take(protocol, input, client.worker()), protocol) {
+            (Some(command), _) => {
+                let refused = self.gate.as_mut().and_then(|it| it.check_item(client, command, out));
+                let gate = self.gate.as_deref();
+                let step = refused.unwrap_or_else(|| items::serve(batch, gate, command, out));
+                self.note_step(step)
+            }
+            (None, Protocol::Text) => self.other_line(batch, input, searched, out),
+            (None, Protocol::Binary) => self.other_packet(batch, input, out),
+        }
+    }
+
+    #[inline]
+    fn note_step(&mut self, step: Step) -> Step {
+        if let Some(gate) = &mut self.gate {
+            gate.note_step(step);
+        }
+        step
+    }
+
+    /// Handles a line that is no valid request for exactly one item. Its first `searched` bytes
+    /// have no line end.
+    fn other_line(
+        &mut self,
+        batch: &mut RequestBatch<'_>,
+        input: &[u8],
+        searched: usize,
+        out: &mut Output,
+    ) -> Step {
+        let client = batch.client();
+        let (line, used) = match Line::find(input, searched) {
+            Line::Complete { text, used } => (text, used),
+            Line::Partial => {
+                self.searched = input.len() as u32;
+                return Step::Partial;
+            }
+            Line::TooLong => {
+                client.counters().requests_invalid.add(1);
+                return Step::Close(0);
+            }
+        };
+        let parsed = text::parse(line);
+        let answered = std::mem::take(&mut self.answered) as usize;
+        let command = parsed.as_ref().ok();
+        let checked = InputLine { input, used, command, is_resumed: answered > 0 };
+        let refused = self.gate.as_mut().and_then(|gate| gate.check_line(client, checked, out));
+        let step = refused.unwrap_or_else(|| match &parsed {
+            _ if used < LINE_BYTES_MIN => refuse_line(client, Refusal::BadLine, line, used, out),
+            Ok(Command::Read(read)) if answered == 0 && has_long_key(read, line) => {
+                refuse_line(client, Refusal::BadLine, line, used, out)
+            }
+            Ok(Command::Read(read)) => {
+                let keys = if answered == 0 { read.keys } else { Tokens::new(&line[answered..]) };
+                let Some(left) = items::serve_many(batch, read, keys, out) else {
+                    return Step::Done(used);
+                };
+                // The line stays in the input, and is continued once the replies are out.
+                self.answered = (line.len() - left) as u32;
+                Step::FlushReplies(0)
+            }
+            Ok(Command::Admin(command)) => {
+                let sequel = admin::text(batch, self.gate.as_deref(), command, out);
+                self.follow(client, sequel, used, out)
+            }
+            Ok(Command::MetaNoop) => {
+                out.bytes().extend_from_slice(meta::reply::NOOP);
+                Step::Done(used)
+            }
+            // Any other command would be a request for an item, if its key were valid.
+            Ok(_) => refuse_line(client, Refusal::KeyNotBase64, line, used, out),
+            Err(refusal) => refuse_line(client, *refusal, line, used, out),
+        });
+        self.note_step(step)
+    }
+
+    /// Handles a binary request that concerns no item, or is invalid.
+    fn other_packet(
+        &mut self,
+        batch: &mut RequestBatch<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Step {
+        let client = batch.client();
+        let request = match Head::find(input) {
+            Head::Complete(request) => request,
+            Head::Partial => return Step::Partial,
+            Head::Invalid(invalid) => return refuse_packet(client, invalid, out),
+        };
+        let used = request.header.head_len();
+        let is_login = request.verb == Verb::SaslAuth;
+        let handled = self.gate.as_mut().and_then(|gate| {
+            let refused = gate.check_binary(client, &request, out);
+            refused
+                .or_else(|| is_login.then(|| gate.log_in_by_sasl(client, &request, input, out))?)
+        });
+        let step = handled.unwrap_or_else(|| {
+            if is_login {
+                binary::reply::status(out.bytes(), &request.header, Status::Unknown);
+                return Step::Skip { used, rest: request.value_len };
+            }
+            let sequel = admin::binary(batch, self.gate.as_deref(), &request, out);
+            self.follow(client, sequel, used, out)
+        });
+        self.note_step(step)
+    }
+
+    /// Goes on after an admin command that takes `used` bytes of the input.
+    fn follow(
+        &mut self,
+        client: ClientContext<'_>,
+        sequel: Sequel,
+        used: usize,
+        out: &mut Output,
+    ) -> Step {
+        match sequel {
+            Sequel::Continue => Step::Done(used),
+            Sequel::EndBatch => Step::FlushReplies(used),
+            Sequel::RepeatInNextBatch => Step::FlushReplies(0),
+            Sequel::Close => Step::Close(used),
+            Sequel::Watch(watcher) => {
+                self.unfinished = Some(Box::new(Unfinished::Watch(watcher)));
+                Step::Done(used)
+            }
+            Sequel::Dump(dump) => {
+                self.unfinished = Some(Box::new(Unfinished::Dump(dump)));
+                self.continue_unfinished(client, b"", out);
+                Step::FlushReplies(used)
+            }
+        }
+    }
+
+    fn continue_unfinished(
+        &mut self,
+        client: ClientContext<'_>,
+        input: &[u8],
+        out: &mut Output,
+    ) -> Step {
+        match self.unfinished.as_deref_mut() {
+            Some(Unfinished::Dump(dump)) => {
+                if dump.proceed(client.worker().store(), client.now(), out) {
+                    self.unfinished = None;
+                }
+                // Each list walks through all of the memory, so other connections go on in between.
+                Step::FlushReplies(0)
+            }
+            Some(Unfinished::Watch(watcher)) => {
+                watcher.take(out.bytes());
+                // memcached ignores the input of watchers too.
+                if input.is_empty() { Step::Partial } else { Step::Done(input.len()) }
+            }
+            Some(Unfinished::Value(_)) | None => Step::Partial,
+        }
+    }
+}
+
+fn has_long_key(read: &Read<'_>, line: &[u8]) -> bool {
+    line.len() > KEY_BYTES_MAX && read.keys.into_iter().any(|key| key.len() > KEY_BYTES_MAX)
+}
+
+/// Refuses a line, and skips the value that it announces.
+fn refuse_line(
+    client: ClientContext<'_>,
+    refusal: Refusal,
+    line: &[u8],
+    used: usize,
+    out: &mut Output,
+) -> Step {
+    // A web page may make a browser send forged requests.
+    let is_http = || Tokens::new(line).last().is_some_and(|token| token.starts_with(b"HTTP/"));
+    if refusal == Refusal::Unknown && is_http() {
+        return Step::Close(used);
+    }
+    client.counters().requests_invalid.add(1);
+    answer(text::suppresses_reply(line), refusal.reply(), out);
+    Step::Skip { used, rest: text::claimed_body(line).unwrap_or(0) }
+}
+
+fn refuse_packet(client: ClientContext<'_>, invalid: InvalidRequest, out: &mut Output) -> Step {
+    client.counters().requests_invalid.add(1);
+    match invalid {
+        InvalidRequest::Magic => Step::Close(0),
+        InvalidRequest::Broken(header, status) => {
+            binary::reply::status(out.bytes(), &header, status);
+            Step::Close(0)
+        }
+        InvalidRequest::Unknown(header) => {
+            binary::reply::status(out.bytes(), &header, Status::Unknown);
+            Step::Skip { used: HEADER_BYTES, rest: header.body_len }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,153 @@
+//! Which rights a request needs.
+
+use ringcached_access::{CommandGroup, CommandGroups, Rights};
+use ringcached_protocol::item::{KEY_BYTES_MAX, Key, uri_decoded};
+use ringcached_protocol::memcache::Tokens;
+use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
+use ringcached_protocol::memcache::meta::MetaCommand;
+use ringcached_protocol::memcache::text::{AdminCommand, Command, RemoteCommand};
+use std::fmt;
+
+const NONE: CommandGroups = CommandGroups::of(&[]);
+const READ: CommandGroups = CommandGroups::of(&[CommandGroup::Read]);
+const WRITE: CommandGroups = CommandGroups::of(&[CommandGroup::Write]);
+const READ_AND_WRITE: CommandGroups = CommandGroups::of(&[CommandGroup::Read, CommandGroup::Write]);
+const STATS: CommandGroups = CommandGroups::of(&[CommandGroup::Stats]);
+const ADMIN: CommandGroups = CommandGroups::of(&[CommandGroup::Admin]);
+const REMOTE: CommandGroups = CommandGroups::of(&[CommandGroup::Remote]);
+
+/// The topics of `stats` that list keys or change something.
+const ADMIN_TOPICS: [&[u8]; 5] = [b"cachedump", b"detail", b"hotkeys", b"keys", b"reset"];
+
+/// The reason why a user may not send a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Denial {
+    /// The user lacks these commands.
+    Commands(CommandGroup),
+    /// The user may not name one of the keys.
+    Key,
+}
+
+/// Whether the rights allow commands that concern the whole node.
+pub(super) fn is_admin(rights: &Rights) -> bool {
+    rights.commands.first_missing(ADMIN).is_none()
+}
+
+/// Whether the rights allow commands that change items.
+#[inline]
+pub(super) fn may_write(rights: &Rights) -> bool {
+    rights.commands.first_missing(WRITE).is_none()
+}
+
+/// Why the rights do not allow a command; none if they do. A request for one item has a `key`.
+#[inline]
+pub(super) fn denial(
+    rights: &Rights,
+    command: &Command<'_>,
+    key: Option<Key<'_>>,
+) -> Option<Denial> {
+    let missing = rights.commands.first_missing(groups_of(rights, command));
+    if let Some(group) = missing {
+        return Some(Denial::Commands(group));
+    }
+    let may_use_keys = match command {
+        _ if rights.keys.are_all() => true,
+        Command::Read(read) => read.keys.into_iter().all(|key| rights.keys.cover(key)),
+        Command::Admin(
+            AdminCommand::FlushPrefix(prefix) | AdminCommand::Remote(RemoteCommand::Flush(prefix)),
+        ) => decoded_prefix(prefix).is_some_and(|prefix| rights.keys.cover(&prefix)),
+        // Without a valid key, the command gets its usual error.
+        _ => key.is_none_or(|key| rights.keys.cover(key.bytes())),
+    };
+    (!may_use_keys).then_some(Denial::Key)
+}
+
+/// Why the rights do not allow a binary request; none if they do.
+pub(super) fn denial_of_binary(rights: &Rights, request: &BinaryRequest<'_>) -> Option<Denial> {
+    let needed = match request.verb {
+        Verb::Get { touch: false, .. } => READ,
+        Verb::Get { .. } => READ_AND_WRITE,
+        Verb::Touch | Verb::Store(_) | Verb::Extend(_) | Verb::Delete | Verb::Count(_) => WRITE,
+        Verb::Stat => groups_of_stats(Tokens::new(request.key)),
+        Verb::Flush => groups_of_flush(rights),
+        Verb::Verbosity => ADMIN,
+        Verb::Quit | Verb::Noop | Verb::Version | Verb::SaslList | Verb::SaslAuth => NONE,
+    };
+    if let Some(group) = rights.commands.first_missing(needed) {
+        return Some(Denial::Commands(group));
+    }
+    let may_use_key = request.item_key().is_none_or(|key| rights.keys.cover(key.bytes()));
+    (!may_use_key).then_some(Denial::Key)
+}
+
+/// The prefix in a command; none if it is invalid.
+pub(super) fn decoded_prefix(encoded: &[u8]) -> Option<Vec<u8>> {
+    uri_decoded(str::from_utf8(encoded).ok()?).filter(|prefix| prefix.len() <= KEY_BYTES_MAX)
+}
+
+/// What it takes to flush whole prefixes of these rights. Whoever may write could delete each key.
+fn groups_of_flush(rights: &Rights) -> CommandGroups {
+    if rights.keys.are_all() || is_admin(rights) { ADMIN } else { WRITE }
+}
+
+fn groups_of(rights: &Rights, command: &Command<'_>) -> CommandGroups {
+    match command {
+        Command::Read(_) | Command::Meta(MetaCommand::Get(_) | MetaCommand::Debug { .. }) => {
+            if command.reads() {
+                READ
+            } else {
+                READ_AND_WRITE
+            }
+        }
+        Command::Store(_)
+        | Command::Delete { .. }
+        | Command::Count { .. }
+        | Command::Touch { .. }
+        | Command::Meta(MetaCommand::Set(_) | MetaCommand::Delete(_) | MetaCommand::Count(_)) => {
+            WRITE
+        }
+        Command::MetaNoop => NONE,
+        Command::Admin(admin) => match admin {
+            AdminCommand::Version | AdminCommand::Quit | AdminCommand::ConfigCluster => NONE,
+            AdminCommand::Stats(args) => groups_of_stats(*args),
+            AdminCommand::Remote(RemoteCommand::Import) => WRITE,
+            AdminCommand::Remote(_) => REMOTE,
+            // These lines name no keys.
+            AdminCommand::Watch(args) if (*args).eq([&b"changes"[..]]) => READ,
+            AdminCommand::FlushAll { .. } => groups_of_flush(rights),
+            // There is only room for so many floors, so an application cannot make up prefixes.
+            AdminCommand::FlushPrefix(prefix)
+                if decoded_prefix(prefix).is_some_and(|it| rights.keys.name(&it)) =>
+            {
+                groups_of_flush(rights)
+            }
+            AdminCommand::FlushPrefix(_)
+            | AdminCommand::Verbosity { .. }
+            | AdminCommand::Shutdown(_)
+            | AdminCommand::MemoryLimit { .. }
+            | AdminCommand::Slabs(_)
+            | AdminCommand::Lru(_)
+            | AdminCommand::Crawler(_)
+            | AdminCommand::Watch(_)
+            | AdminCommand::RefreshCertificates => ADMIN,
+        },
+    }
+}
+
+fn groups_of_stats(mut args: Tokens<'_>) -> CommandGroups {
+    match args.next() {
+        Some(topic) if ADMIN_TOPICS.contains(&topic) => ADMIN,
+        // Clients find the nodes by this, as by `config get cluster`.
+        Some(b"ring") => NONE,
+        _ => STATS,
+    }
+}
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Commands(group) => write!(f, "it needs the `{}` permission", group.name()),
+            Self::Key => f.write_str("no access to this key"),
+        }
+    }
+}

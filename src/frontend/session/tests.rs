@@ -1,0 +1,308 @@
+//! Sessions of a node whose peer never answers, and whose clock the test sets.
+
+use super::*;
+use crate::front_end::{FrontEnd, ThreadFrontEnd};
+use crate::node_commands::{CertificateRefresh, NodeCommands, ShutdownMode};
+use crate::session::admin::stats_writer::StatsWriter;
+use crate::settings::SessionSettings;
+use ringcached_access::{RateLimits, RequestsPerS};
+use ringcached_links::Link;
+use ringcached_protocol::item::{Key, Outcome, Response, Timestamp};
+use ringcached_replication::testing::{START_MS, parts_of, tick};
+use ringcached_replication::{Executor, Primary, ReplicationParts, Worker};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Sums;
+use ringcached_wire::{Executed, FRAME_PREFIX_BYTES, Message, Reply, Role};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+const ME: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+
+const TIMED_OUT: &str = "SERVER_ERROR node does not answer\r\n";
+
+/// These tests send no command about the node.
+struct NoNode;
+
+impl NodeCommands for NoNode {
+    fn stats(&self, _: u64, _: &[u8], _: Timestamp, _: &mut StatsWriter<'_>) -> bool {
+        false
+    }
+
+    fn discovery(&self) -> Option<(u32, String)> {
+        None
+    }
+
+    fn set_verbosity(&self, _: u8) {}
+
+    fn limit_memory(&self, _: u64) {}
+
+    fn refresh_certificates(&self) -> CertificateRefresh {
+        CertificateRefresh::NoTls
+    }
+
+    fn shut_down(&self, _: ShutdownMode) {}
+}
+
+pub(super) fn front_end(parts: &ReplicationParts) -> Rc<ThreadFrontEnd> {
+    let settings = SessionSettings {
+        binding: Binding::Auto,
+        users: None,
+        item_bytes_max: parts.store.item_bytes_max(),
+        cas_enabled: true,
+        flush_enabled: true,
+        dump_enabled: true,
+        watch_enabled: true,
+        shutdown_enabled: false,
+        listener_rights: Vec::new(),
+    };
+    let rates = Arc::new(RateLimits::new(RequestsPerS::default()));
+    FrontEnd::new(settings, &rates, parts, Arc::new(NoNode)).on_thread(Worker::new(parts, 0))
+}
+
+struct Scene {
+    clock_ms: Arc<AtomicU64>,
+    parts: Arc<ReplicationParts>,
+    session: Session,
+}
+
+impl Scene {
+    /// Sends a request for a key of the other node, and replies in its place.
+    fn forward(&mut self, request: fn(&str) -> String, reply: Reply<&[u8]>, left_out: &[NodeId]) {
+        let link = self.link();
+        self.send(&request(&self.key_of(Primary::Other(OTHER))));
+        let request = link.take_outgoing();
+        let Ok(Message::Execute(execute)) = Message::decode(&request[FRAME_PREFIX_BYTES..]) else {
+            panic!("the request is not forwarded");
+        };
+        let left_out = left_out.iter().map(|node| node.0).collect();
+        let answer =
+            Message::Executed(Executed { call: execute.call, replies: vec![reply], left_out });
+        assert!(
+            self.session
+                .thread
+                .worker
+                .rpc()
+                .take_reply(&link, &answer, None, || self.parts.clock.now())
+        );
+    }
+
+    fn new(nodes: &[NodeId]) -> Self {
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+        let parts = parts_of(nodes, &clock_ms);
+        tick(&parts, parts.clock.now());
+        parts.authority.leases().set(OTHER, parts.clock.now().after_ms(60_000));
+        Self { session: Session::new(&front_end(&parts), None), clock_ms, parts }
+    }
+
+    fn key_of(&self, primary: Primary) -> String {
+        let worker = &self.session.thread.worker;
+        let hash = |key: &String| worker.router().hashed(Key::new(key.as_bytes()).unwrap()).hash;
+        let mut keys = (0..1000).map(|number| format!("k{number}"));
+        keys.find(|key| worker.router().primary(hash(key)) == primary).unwrap()
+    }
+
+    /// Passes in requests that have waited for this long, and returns the replies so far.
+    fn send_after(&mut self, queued: Duration, input: &[u8]) -> (Next, String) {
+        let mut out = Output::default();
+        self.session.input_ready_since(Instant::now().checked_sub(queued));
+        let progress = self.session.answer(input, &mut out);
+        (progress.next, String::from_utf8_lossy(&out.take()).into_owned())
+    }
+
+    fn send(&mut self, input: &str) -> (Next, String) {
+        self.send_after(Duration::ZERO, input.as_bytes())
+    }
+
+    /// Lets time pass until the waiting batch has its replies.
+    fn finish(&mut self) -> String {
+        while !self.session.has_pending_output(Waker::noop()) {
+            assert!(self.clock_ms.fetch_add(5, Ordering::Relaxed) < START_MS + 60_000);
+            tick(&self.parts, self.parts.clock.now());
+        }
+        self.send("").1
+    }
+
+    /// Links this node's worker to the other node.
+    fn link(&self) -> Arc<Link> {
+        let link = Arc::new(Link::detached(OTHER, 1, 1 << 20, || {}).on_lane(1));
+        self.parts.peers.linked(&link);
+        link
+    }
+
+    /// Has this node wait for the lease of a previous primary.
+    fn hold_back(&self, key: &str) {
+        let slot =
+            self.session.thread.worker.router().view(|view| view.slot(view.hash(key.as_bytes())));
+        self.parts.authority.hold_back([slot]);
+    }
+}
+
+fn errors(sums: &Sums) -> [u64; 6] {
+    let Sums { get_errors, touch_errors, set_errors, delete_errors, .. } = *sums;
+    [get_errors, touch_errors, set_errors, delete_errors, sums.incr_errors, sums.decr_errors]
+}
+
+#[test]
+fn an_idle_session_is_small() {
+    assert!(size_of::<Session>() <= 64);
+}
+
+#[test]
+fn failed_writes_count_as_requests_and_errors() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    let writes = ["gat 0 K", "touch K 0", "set K 0 0 1\r\n1", "delete K noreply", "incr K 1"];
+    let writes = writes.map(|request| request.replace('K', &key) + "\r\n").concat();
+    assert_eq!(scene.send(&writes), (Next::Wait, String::new()));
+    assert_eq!(scene.finish(), TIMED_OUT.repeat(4));
+    let sums = scene.parts.telemetry.stats.sums();
+    assert_eq!((errors(&sums), sums.requests(), sums.errors()), ([0, 2, 1, 1, 1, 0], 5, 5));
+    // A node that refuses writes answers at once.
+    scene.parts.authority.set_lacks_write_quorum(true);
+    let refusal = "SERVER_ERROR not enough live nodes for writes\r\n";
+    assert_eq!(scene.send(&writes), (Next::Read, refusal.repeat(4)));
+    let sums = scene.parts.telemetry.stats.sums();
+    assert_eq!((errors(&sums), sums.writes_refused), ([0, 4, 2, 2, 2, 0], 5));
+}
+
+#[test]
+fn a_read_that_nobody_answers_is_a_miss_at_the_deadline() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    // So this node cannot answer from its own copy.
+    scene.parts.authority.step_down();
+    scene.send(&format!("get {key}\r\nmg {key} k\r\nget {key} {key}\r\n"));
+    assert_eq!(scene.finish(), format!("END\r\nEN k{key}\r\nEND\r\n"));
+    let waited_ms = scene.parts.clock.now().unix_ms() - START_MS;
+    assert_eq!(waited_ms, scene.parts.config.deadline_ms);
+    let sums = scene.parts.telemetry.stats.sums();
+    assert_eq!((sums.get_misses, sums.failures_as_misses, sums.errors()), (4, 4, 0));
+}
+
+#[test]
+fn a_worker_that_was_paused_over_the_deadline_gets_a_moment_to_read_its_answers() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    scene.send(&format!("delete {key}\r\n"));
+    let resumed_ms = START_MS + scene.parts.config.deadline_ms + 20;
+    while scene.clock_ms.fetch_add(5, Ordering::Relaxed) + 5 < resumed_ms {
+        tick(&scene.parts, scene.parts.clock.now());
+    }
+    assert_eq!(scene.finish(), TIMED_OUT);
+    assert_eq!(scene.parts.clock.now().unix_ms(), resumed_ms + 10);
+}
+
+#[test]
+fn a_value_that_could_never_fit_fails_at_once() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let reply = Reply::Postponed { value_len: u32::MAX as usize };
+    scene.forward(|key| format!("mg {key} v T9\r\n"), reply, &[]);
+    let reply = scene.finish();
+    assert!(reply.starts_with("SERVER_ERROR out of memory"), "{reply}");
+    assert_eq!(scene.parts.clock.now().unix_ms(), START_MS);
+}
+
+#[test]
+fn a_write_is_not_acknowledged_without_an_owner_that_this_node_lets_serve() {
+    let deleted = Reply::Done(Response { outcome: Outcome::Deleted, ..Response::NOT_FOUND }, None);
+    for (left_out, expected) in [(ME, TIMED_OUT), (NodeId(9), "DELETED\r\n")] {
+        let mut scene = Scene::new(&[ME, OTHER]);
+        scene.forward(|key| format!("delete {key}\r\n"), deleted, &[left_out]);
+        assert_eq!(scene.finish(), expected);
+    }
+}
+
+#[test]
+fn requests_that_wait_for_their_own_node_keep_their_order_and_are_not_counted_as_forwarded() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Me);
+    scene.hold_back(&key);
+    let (next, _) = scene.send(&format!("incr {key} 1\r\nget {key}\r\n"));
+    assert_eq!(next, Next::Wait);
+    assert!(!scene.session.has_pending_output(Waker::noop()), "the read overtakes the write");
+    scene.parts.authority.release_held_back();
+    scene.finish();
+    let sums = scene.parts.telemetry.stats.sums();
+    assert_eq!((sums.requests(), sums.requests_forwarded), (2, 0));
+    assert_eq!(scene.parts.telemetry.stats.sums_for_peers().requests(), 0);
+}
+
+#[test]
+fn a_delete_after_an_oversized_value_has_no_reply_even_if_it_fails() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    assert_eq!(scene.send(&format!("set {key} 0 0 2000000\r\n")).0, Next::Wait);
+    assert_eq!(scene.finish(), "SERVER_ERROR object too large for cache\r\n");
+    assert_eq!(scene.parts.telemetry.stats.sums().requests(), 1);
+}
+
+#[test]
+fn slow_batches_are_logged_with_their_first_request() {
+    let mut scene = Scene::new(&[ME]);
+    let queued = Duration::from_secs(3);
+    scene.send("get fast\r\n");
+    for input in ["version\r\n", "set part 0 0 9\r\nhalf", "", "lru_crawler metadump all\r\n"] {
+        scene.send_after(queued, input.as_bytes());
+        scene.session = Session::new(&front_end(&scene.parts), None);
+    }
+    assert_eq!(
+        scene.parts.telemetry.stats.slow_log.latest(9),
+        [],
+        "none is a slow request for a key"
+    );
+    scene.send_after(queued, b"gets a:b c\r\nset d 0 0 1\r\n1\r\n");
+    let [slow] = &scene.parts.telemetry.stats.slow_log.latest(9)[..] else {
+        panic!("one batch was slow")
+    };
+    assert_eq!((&slow.command[..], &slow.key[..], slow.batch), ("gets", "a%3Ab", 3));
+    assert!(slow.queue_s >= 3.0, "{slow:?}");
+    assert_eq!((slow.primary_s, slow.copies_s, &slow.waited_for), (0.0, 0.0, &None));
+    // The rest of a refused value comes first.
+    scene.session.input.skip_bytes = 7;
+    scene.send_after(queued, b"value\r\nget e\r\n");
+    let slow = &scene.parts.telemetry.stats.slow_log.latest(1)[0];
+    assert_eq!((&slow.command[..], &slow.key[..]), ("get", "e"));
+}
+
+#[test]
+fn requests_without_an_answer_are_logged_and_counted_once() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    // So this node cannot answer from its own copy.
+    scene.parts.authority.step_down();
+    let input = format!("get {key}\r\nset {key} 0 0 1\r\n1\r\n");
+    assert_eq!(scene.send_after(Duration::from_secs(1), input.as_bytes()).0, Next::Wait);
+    assert_eq!(scene.finish(), format!("END\r\n{TIMED_OUT}"));
+    let sums = scene.parts.telemetry.stats.sums();
+    assert_eq!((sums.requests_timed_out, sums.failures_as_misses, sums.errors()), (2, 1, 1));
+    let [slow] = &scene.parts.telemetry.stats.slow_log.latest(9)[..] else {
+        panic!("one batch was slow")
+    };
+    assert_eq!((&slow.command[..], &slow.key, slow.batch), ("get", &key, 2));
+    assert!(slow.queue_s >= 1.0 && slow.copies_s == 0.0, "{slow:?}");
+}
+
+#[test]
+fn a_panic_leaves_no_waits_to_the_next_batch() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let worker = &scene.session.thread.worker;
+    let input = format!("set {} 0 0 1\r\n1\r\n", scene.key_of(Primary::Me));
+    let command =
+        ItemRequest::parse(Protocol::Text, input.as_bytes(), worker.router().seed()).unwrap();
+    let link = scene.link();
+    let broken = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let _batch = worker.begin_batch();
+        let (request, _) = command.translate(b"1", worker.now());
+        let placed = worker.router().place(request.key.hash);
+        let mut executor = Executor::new(worker);
+        executor.execute(Role::Primary, &request, Some(&placed), None, |_, _| ()).unwrap();
+        panic!("as a bug in a command would");
+    }));
+    assert!(broken.is_err());
+    let read = format!("mg {}\r\n", scene.key_of(Primary::Me));
+    assert_eq!(scene.send(&read).0, Next::Read, "no reply waits for its copies");
+    let sent = link.take_outgoing();
+    let sent = Message::decode(&sent[FRAME_PREFIX_BYTES..]);
+    assert!(matches!(sent, Ok(Message::Replicate(_))), "the copy still goes to the other owner");
+}

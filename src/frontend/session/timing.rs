@@ -1,0 +1,289 @@
+//! Times batches, for the latency histograms and the slow log.
+
+use super::client::ClientContext;
+use super::gaps::Gaps;
+use crate::forward::{Forwarding, Holdup};
+use ringcached_protocol::item::{KEY_BYTES_MAX, UriEncoded};
+use ringcached_protocol::memcache::binary::Head;
+use ringcached_protocol::memcache::text::{self, Command};
+use ringcached_protocol::memcache::{ItemRequest, Protocol, Tokens, line_of};
+use ringcached_report::SlowRequest;
+use ringcached_telemetry::{RequestCounts, RequestPath};
+use std::time::{Duration, Instant};
+
+/// Bytes of a batch's input that the slow log may need. A command and the longest key fit.
+const REQUEST_BYTES: usize = 320;
+
+/// Maximum bytes of a command's name. All commands are shorter.
+const COMMAND_BYTES_MAX: usize = 16;
+
+/// Times the part of a batch that this node does alone.
+#[derive(Clone, Copy)]
+pub(super) struct BatchTimer<'a> {
+    client: ClientContext<'a>,
+    began: Instant,
+    /// The time for which the input had waited for this thread.
+    queued: Duration,
+    /// The time for which this thread had waited for locks of the store before.
+    lock_wait: Duration,
+}
+
+impl<'a> BatchTimer<'a> {
+    #[inline]
+    pub(super) fn start(client: ClientContext<'a>) -> Self {
+        let began = Instant::now();
+        let ready_since = client.marks().take_ready_since().unwrap_or(began);
+        let queued = began.saturating_duration_since(ready_since);
+        Self { client, began, queued, lock_wait: ringcached_store::lock_wait() }
+    }
+
+    /// Records a batch with this input that has all its replies.
+    #[inline]
+    pub(super) fn finish(self, protocol: Protocol, input: &[u8]) {
+        let requests = take_requests(self.client);
+        let elapsed = self.began.elapsed();
+        let client = self.client;
+        client.front().stats.latencies[self.client.worker().number()].record(
+            RequestPath::Local,
+            requests,
+            elapsed,
+        );
+        if client.front().stats.slow_log.is_slow(self.queued + elapsed) {
+            self.log(elapsed, requests, protocol, input);
+        }
+    }
+
+    /// Without requests for keys, a batch is not slow: the connection may watch the log, list all
+    /// items, or have sent a part of a value.
+    #[cold]
+    fn log(self, elapsed: Duration, requests: RequestCounts, protocol: Protocol, input: &[u8]) {
+        let local = self.local_part(elapsed);
+        if requests.total() > 0
+            && let Some(entry) = local.entry(self.client, Duration::ZERO)
+        {
+            let (command, key) = describe(protocol, input);
+            let entry = SlowRequest { batch: requests.total(), command, key, ..entry };
+            self.client.front().stats.slow_log.add(self.client.worker().number(), entry);
+        }
+    }
+
+    /// Goes on to time the wait of a batch with this input.
+    pub(super) fn begin_wait(self, protocol: Protocol, input: &[u8], gaps: &Gaps) -> WaitTimer {
+        // A deferred request can describe itself, so most batches need no copy of their input.
+        let kept = if gaps.await_only_responses() { 0 } else { input.len().min(REQUEST_BYTES) };
+        WaitTimer {
+            local: self.local_part(self.began.elapsed()),
+            began: self.client.worker().clock().elapsed(),
+            requests: take_requests(self.client),
+            protocol,
+            input: input[..kept].into(),
+        }
+    }
+
+    fn local_part(self, elapsed: Duration) -> LocalPart {
+        let lock_wait = ringcached_store::lock_wait().saturating_sub(self.lock_wait);
+        LocalPart { queued: self.queued, lock_wait, executed: elapsed.saturating_sub(lock_wait) }
+    }
+}
+
+/// The part of a batch before it waited for other nodes.
+#[derive(Clone, Copy, Debug, Default)]
+struct LocalPart {
+    queued: Duration,
+    lock_wait: Duration,
+    /// The time of execution, without the waits for locks.
+    executed: Duration,
+}
+
+impl LocalPart {
+    /// The start of an entry for the slow log, if the batch belongs there.
+    fn entry(self, client: ClientContext<'_>, waited: Duration) -> Option<SlowRequest> {
+        let total = self.queued + self.lock_wait + self.executed + waited;
+        if !client.front().stats.slow_log.is_slow(total) {
+            return None;
+        }
+        let time_ms = client.worker().clock().wall_ms();
+        client.front().stats.slow_log.has_room(client.worker().number(), time_ms, total).then(
+            || SlowRequest {
+                time_ms,
+                client: client.address().map_or_else(|| "unix".to_owned(), |it| it.to_string()),
+                total_s: total.as_secs_f64(),
+                queue_s: self.queued.as_secs_f64(),
+                lock_s: self.lock_wait.as_secs_f64(),
+                execute_s: self.executed.as_secs_f64(),
+                ..SlowRequest::default()
+            },
+        )
+    }
+}
+
+/// Times the wait of a batch for other nodes.
+#[derive(Debug)]
+pub(super) struct WaitTimer {
+    local: LocalPart,
+    began: Duration,
+    /// The requests that were counted before the wait.
+    requests: RequestCounts,
+    protocol: Protocol,
+    /// The start of the input, if the batch may wait for something other than a deferred request.
+    input: Box<[u8]>,
+}
+
+/// A wait that is over, but whose requests have yet to be counted.
+pub(super) struct EndedWait {
+    requests: RequestCounts,
+    waited: Duration,
+    slow: Option<SlowRequest>,
+}
+
+impl WaitTimer {
+    /// Stops the timer, before the gaps are filled.
+    #[inline]
+    pub(super) fn stop(
+        &self,
+        client: ClientContext<'_>,
+        gaps: &Gaps,
+        forwarding: &Forwarding,
+    ) -> EndedWait {
+        let at = client.worker().clock().elapsed();
+        let waited = at.saturating_sub(self.began);
+        client.front().stats.wait_times.note(waited, at);
+        let slow = self.local.entry(client, waited).map(|mut entry| {
+            let holdup = forwarding.holdup();
+            let (node, request, part_s) = match holdup {
+                Some(Holdup::Executor { node, request }) => {
+                    (Some(node), Some(request), &mut entry.primary_s)
+                }
+                Some(Holdup::Replica(node)) => (Some(node), None, &mut entry.copies_s),
+                None => (None, None, &mut entry.primary_s),
+            };
+            *part_s = waited.as_secs_f64();
+            entry.waited_for = node.map(|it| client.front().overviews.last().members.name(it));
+            (entry.command, entry.key) = self.describe(request, gaps, forwarding);
+            SlowRequest { batch: gaps.len() as u64, ..entry }
+        });
+        EndedWait { requests: self.requests, waited, slow }
+    }
+
+    /// Starts the timer again, for replies that were postponed.
+    pub(super) fn restart(&mut self, client: ClientContext<'_>) {
+        self.local = LocalPart::default();
+        self.requests = RequestCounts::default();
+        self.began = client.worker().clock().elapsed();
+    }
+
+    /// The command and key of this deferred request, or else of the first request that is known.
+    fn describe(
+        &self,
+        request: Option<usize>,
+        gaps: &Gaps,
+        forwarding: &Forwarding,
+    ) -> (String, String) {
+        let first = forwarding.next_request();
+        let number = request.or(self.input.is_empty().then_some(first));
+        let deferred = number.and_then(|it| Some((it, gaps.format_of(it.checked_sub(first)?)?)));
+        let Some((number, format)) = deferred else { return describe(self.protocol, &self.input) };
+        let request = forwarding.requests().get(number);
+        (format.command_name(&request).to_owned(), UriEncoded(request.key.bytes()).to_string())
+    }
+}
+
+impl EndedWait {
+    /// Records the wait for all requests that have been counted by now.
+    #[inline]
+    pub(super) fn record(self, client: ClientContext<'_>) {
+        let requests = self.requests.and(take_requests(client));
+        let latencies = &client.front().stats.latencies[client.worker().number()];
+        latencies.record(RequestPath::Remote, requests, self.waited);
+        if let Some(slow) = self.slow {
+            let batch = requests.total().max(slow.batch);
+            client
+                .front()
+                .stats
+                .slow_log
+                .add(client.worker().number(), SlowRequest { batch, ..slow });
+        }
+    }
+}
+
+/// The requests that the client's worker has counted since it last recorded any.
+#[inline]
+fn take_requests(client: ClientContext<'_>) -> RequestCounts {
+    client.marks().take_requests(client.counters())
+}
+
+/// The command and the first key of the request at the start of the input.
+fn describe(protocol: Protocol, input: &[u8]) -> (String, String) {
+    // The hash is not needed, so any seed will do.
+    let for_item = ItemRequest::parse(protocol, input, 0);
+    let key = match (&for_item, text::parse(line_of(input))) {
+        (Some(request), _) => request.key().bytes(),
+        (None, Ok(Command::Read(mut read))) => {
+            read.keys.find(|key| key.len() <= KEY_BYTES_MAX).unwrap_or_default()
+        }
+        (None, _) => b"",
+    };
+    let command = match protocol {
+        Protocol::Text => Tokens::new(line_of(input)).next().unwrap_or_default(),
+        Protocol::Binary => match Head::find(input) {
+            Head::Complete(request) => request.name().as_bytes(),
+            _ => b"",
+        },
+    };
+    // A client may send anything.
+    let command = &command[..command.len().min(COMMAND_BYTES_MAX)];
+    (UriEncoded(command).to_string(), UriEncoded(key).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_protocol::item::Key;
+    use ringcached_replication::testing::{START_MS, parts_of};
+    use ringcached_ring::NodeId;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+    use std::thread;
+
+    #[test]
+    fn waits_for_locks_are_no_execution() {
+        let parts = parts_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        parts.telemetry.stats.slow_log.set_threshold(0);
+        let front = crate::session::tests::front_end(&parts);
+        let worker = &front.worker;
+        let timer = BatchTimer::start(ClientContext::new(&front, None));
+        worker.counters().cmd_get.add(1);
+        let key = worker.router().hashed(Key::new(b"k").unwrap());
+        let lock_briefly = || parts.store.version(key, parts.clock.now());
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_over.load(Ordering::Relaxed) {
+                    lock_briefly();
+                }
+            });
+            let has_waited = || ringcached_store::lock_wait() > timer.lock_wait;
+            while !has_waited() && timer.began.elapsed() < Duration::from_secs(20) {
+                lock_briefly();
+            }
+            is_over.store(true, Ordering::Relaxed);
+        });
+        timer.finish(Protocol::Text, b"get k\r\n");
+        let slow = &parts.telemetry.stats.slow_log.latest(1)[0];
+        assert!(slow.lock_s > 0.0 && slow.execute_s > 0.0, "{slow:?}");
+        assert!((slow.total_s - slow.lock_s - slow.execute_s).abs() < 1e-6, "{slow:?}");
+    }
+
+    #[test]
+    fn requests_are_described_in_both_protocols() {
+        let text = |request: &[u8]| describe(Protocol::Text, request);
+        assert_eq!(text(b"ms a 1 T0\r\n"), ("ms".to_owned(), "a".to_owned()));
+        assert_eq!(text(b"\x1b[2J junk\r\n"), ("%1B%5B2J".to_owned(), String::new()));
+        let too_long = format!("get {}\r\n", "k".repeat(KEY_BYTES_MAX + 1));
+        assert_eq!(text(too_long.as_bytes()), ("get".to_owned(), String::new()));
+        let mut get = vec![0x80, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 3];
+        get.resize(24, 0);
+        get.extend(b"k 1");
+        assert_eq!(describe(Protocol::Binary, &get), ("get".to_owned(), "k%201".to_owned()));
+    }
+}

@@ -1,0 +1,78 @@
+//! Carries out the commands of clients that concern the whole node.
+
+use crate::shutdown::Shutdown;
+use crate::statistics::Statistics;
+use ringcached_credentials::{Tls, TlsError};
+use ringcached_frontend::{CertificateRefresh, NodeCommands, ShutdownMode, StatsWriter};
+use ringcached_links::PeerCertificates;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::MemoryLimit;
+use ringcached_telemetry::Verbosity;
+use std::sync::Arc;
+use tracing::warn;
+
+/// Passes each command to the part that it concerns.
+pub(crate) struct Commands {
+    pub(crate) statistics: Arc<Statistics>,
+    pub(crate) verbosity: Arc<Verbosity>,
+    pub(crate) memory: Arc<MemoryLimit>,
+    pub(crate) shutdown: Arc<Shutdown>,
+    /// The certificates for clients, and those for other nodes.
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) peer_certificates: Option<Arc<PeerCertificates>>,
+}
+
+impl Commands {
+    /// If a new certificate is invalid, all old ones stay.
+    fn renew_certificates(&self) -> Result<(), TlsError> {
+        let for_clients = self.tls.as_deref().map(Tls::renewal).transpose()?;
+        let for_peers =
+            self.peer_certificates.as_deref().map(PeerCertificates::renewal).transpose()?;
+        if let Some(renew) = for_clients {
+            renew();
+        }
+        if let Some(renew) = for_peers {
+            renew();
+        }
+        Ok(())
+    }
+}
+
+impl NodeCommands for Commands {
+    fn stats(
+        &self,
+        connection: u64,
+        topic: &[u8],
+        now: Timestamp,
+        out: &mut StatsWriter<'_>,
+    ) -> bool {
+        crate::statistics::report(&self.statistics, connection, topic, now, out)
+    }
+
+    fn discovery(&self) -> Option<(u32, String)> {
+        self.statistics.discovery()
+    }
+
+    fn set_verbosity(&self, level: u8) {
+        self.verbosity.set(level);
+    }
+
+    fn limit_memory(&self, bytes: u64) {
+        self.memory.limit(bytes);
+    }
+
+    fn refresh_certificates(&self) -> CertificateRefresh {
+        if self.tls.is_none() && self.peer_certificates.is_none() {
+            return CertificateRefresh::NoTls;
+        }
+        if let Err(error) = self.renew_certificates() {
+            warn!("refresh_certs: keeping the old certificates: {error}");
+            return CertificateRefresh::Invalid;
+        }
+        CertificateRefresh::Renewed
+    }
+
+    fn shut_down(&self, mode: ShutdownMode) {
+        self.shutdown.begin(mode);
+    }
+}

@@ -1,5 +1,0 @@
-//! Executes the requests of other nodes.
-
-pub(crate) mod executor;
-pub(crate) mod lane;
-mod namespaces;

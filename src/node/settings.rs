@@ -1,0 +1,165 @@
+//! The settings that a node was started with, as far as clients can see them.
+
+use ringcached_access::{RequestsPerS, Users};
+use ringcached_cluster::ReadFrom;
+use ringcached_connections::OverLimit;
+use ringcached_control::{ClusterOptions, DiscoveryScope};
+use ringcached_credentials::TlsFiles;
+use ringcached_frontend::Binding;
+use ringcached_namespace::NamespaceList;
+use ringcached_replication::TransferLimit;
+use ringcached_ring::{Layout, NodeId};
+use std::collections::hash_map::RandomState;
+use std::hash::BuildHasher;
+use std::time::SystemTime;
+
+/// Milliseconds from which on a request is slow, unless `--slow-request` says otherwise. Most
+/// requests take less than one.
+const SLOW_REQUEST_MS: u64 = 10;
+
+/// Milliseconds for which a request may wait for other nodes, unless `--deadline` says otherwise. A
+/// stalled node is declared down within that time, so that the writes that wait for it succeed.
+const DEADLINE_MS: u64 = 5000;
+
+/// The release of ringcached that this node runs.
+pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
+
+/// A random identity for a new node.
+#[must_use]
+pub fn random_id() -> NodeId {
+    // The standard library's only source of randomness.
+    NodeId(RandomState::new().hash_one(SystemTime::now()))
+}
+
+/// The settings that a node was started with.
+#[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools)] // Each is a switch of its own on the command line.
+pub struct Settings {
+    /// The port for clients; zero means none.
+    pub port: u16,
+    /// The addresses to listen on.
+    pub listen: Vec<String>,
+    /// The path of the Unix socket.
+    pub unix_socket: Option<String>,
+    /// Permissions of the Unix socket.
+    pub unix_mask: u32,
+    /// The memory limit at the start, in bytes.
+    pub memory_bytes: u64,
+    /// The most connections at a time.
+    pub connections_max: usize,
+    /// The number of worker threads.
+    pub threads: usize,
+    /// The size of the largest item, in bytes.
+    pub item_bytes_max: usize,
+    /// The log level at the start.
+    pub verbosity: u8,
+    /// The length of the queue of connections to accept.
+    pub backlog: u32,
+    /// How many requests of one connection are answered before others are served.
+    pub requests_per_event: u32,
+    /// Whether items are evicted when memory is full.
+    pub evict: bool,
+    /// Whether the `shutdown` command is allowed.
+    pub shutdown_enabled: bool,
+    /// The name of the cluster; empty without one.
+    pub cluster_name: String,
+    /// The layout of the ring, which all nodes of a cluster share.
+    pub layout: Layout,
+    /// Which copies answer reads.
+    pub read_from: ReadFrom,
+    /// Which nodes `config get cluster` lists.
+    pub discovery: DiscoveryScope,
+    /// How fast slots are transferred to other nodes.
+    pub move_limit: TransferLimit,
+    /// The least number of serving nodes, this one included, that this node must see to accept
+    /// writes. With 0 or 1, it always accepts them.
+    pub min_nodes_for_writes: usize,
+    /// Whether only the owners of a key serve it. If all of them are down, its requests are
+    /// refused.
+    pub strict_quorum: bool,
+    /// The namespaces in the configuration at the start.
+    pub namespaces: NamespaceList,
+    /// Whether the `flush_all` command is allowed.
+    pub flush_enabled: bool,
+    /// Whether commands that list all items are allowed, such as `lru_crawler metadump`.
+    pub dump_enabled: bool,
+    /// Whether the `watch` command is allowed.
+    pub watch_enabled: bool,
+    /// Whether replies to reads show CAS tokens.
+    pub cas_enabled: bool,
+    /// Whether requests are counted by prefix from the start.
+    pub detail_enabled: bool,
+    /// The byte that ends a key's prefix.
+    pub prefix_delimiter: u8,
+    /// The protocols that the port speaks.
+    pub binding: Binding,
+    /// The users that may connect; none admits every client.
+    pub users: Option<Users>,
+    /// Seconds after which an idle connection is closed; zero means never.
+    pub idle_timeout_s: u32,
+    /// The rate limits at the start.
+    pub rate_limits: RequestsPerS,
+    /// Milliseconds from which on a request is slow, and goes to the slow log.
+    pub slow_request_ms: u64,
+    /// Milliseconds for which a request may wait for other nodes.
+    pub deadline_ms: u64,
+    /// What happens to connections beyond the limit.
+    pub over_limit: OverLimit,
+    /// The most bytes that open requests and replies may take; zero if unknown.
+    pub buffers_bytes: usize,
+    /// The certificates, if clients connect by TLS.
+    pub tls: Option<TlsFiles>,
+}
+
+impl Settings {
+    pub(crate) fn cluster_options(&self) -> ClusterOptions {
+        ClusterOptions {
+            copies: self.layout.copies,
+            strict_quorum: self.strict_quorum,
+            namespaces: self.namespaces.clone(),
+        }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            port: 11_211,
+            listen: Vec::new(),
+            unix_socket: None,
+            unix_mask: 0o700,
+            memory_bytes: 64 << 20,
+            connections_max: 1024,
+            threads: 4,
+            item_bytes_max: 1 << 20,
+            verbosity: 0,
+            backlog: 1024,
+            requests_per_event: 20,
+            evict: true,
+            shutdown_enabled: false,
+            cluster_name: String::new(),
+            layout: Layout { copies: 1, ..Layout::default() },
+            read_from: ReadFrom::default(),
+            discovery: DiscoveryScope::default(),
+            move_limit: TransferLimit::Auto,
+            min_nodes_for_writes: 0,
+            strict_quorum: false,
+            namespaces: NamespaceList::default(),
+            flush_enabled: true,
+            dump_enabled: true,
+            watch_enabled: true,
+            cas_enabled: true,
+            detail_enabled: false,
+            prefix_delimiter: b':',
+            binding: Binding::Auto,
+            users: None,
+            idle_timeout_s: 0,
+            rate_limits: RequestsPerS::default(),
+            slow_request_ms: SLOW_REQUEST_MS,
+            deadline_ms: DEADLINE_MS,
+            over_limit: OverLimit::Refuse,
+            buffers_bytes: 0,
+            tls: None,
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Lets any thread stop the node, on purpose or because it has panicked.
+
+use ringcached_frontend::ShutdownMode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The way to stop a node from within.
+pub(crate) struct Shutdown {
+    stop: Box<dyn Fn(ShutdownMode) + Send + Sync>,
+    has_panicked: AtomicBool,
+}
+
+impl Shutdown {
+    /// `stop` must return at once.
+    pub(crate) fn new(stop: impl Fn(ShutdownMode) + Send + Sync + 'static) -> Self {
+        Self { stop: Box::new(stop), has_panicked: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn begin(&self, mode: ShutdownMode) {
+        (self.stop)(mode);
+    }
+
+    /// Whether the node stops because a part of it has panicked.
+    pub(crate) fn has_panicked(&self) -> bool {
+        self.has_panicked.load(Ordering::Relaxed)
+    }
+
+    /// Each thread or task that the node needs holds one. Without that part, the node would still
+    /// look healthy to others.
+    pub(crate) fn on_panic(self: &Arc<Self>) -> StopOnPanic {
+        StopOnPanic(Arc::clone(self))
+    }
+}
+
+/// Stops the node if a panic drops it.
+pub(crate) struct StopOnPanic(Arc<Shutdown>);
+
+impl Drop for StopOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.0.has_panicked.store(true, Ordering::Relaxed);
+            self.0.begin(ShutdownMode::Graceful);
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Makes the report of the whole cluster, with what every member reports about itself.
+
+use crate::settings::BUILD;
+use crate::statistics::slots::SlotSummary;
+use crate::statistics::{Statistics, node_report};
+use ringcached_calls::ClusterOverview;
+use ringcached_cluster::{ClusterView, HeldSecrets, Liveness, Member, NodeInfo, NodeState};
+use ringcached_protocol::item::{Timestamp, UriEncoded};
+use ringcached_report::{
+    ClusterReport, CopyReport, Departure, Fate, Forecast, ItemReport, KeyReport, MemberReport,
+    NodeAnswer, RingMap, RingReport, RotationReport, RotationStep,
+};
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The slots that a [`RingMap`] shows.
+const SLOTS_SHOWN: u32 = 1440;
+
+impl Statistics {
+    /// The cluster as this node sees it, with the reports of all members that answer within a
+    /// second.
+    pub(crate) async fn cluster_report(&self, grace: Duration) -> ClusterReport {
+        let now = self.clock.now();
+        let own = node_report::of_node(self, now);
+        let mut report = if self.is_joinable {
+            self.of_cluster(grace, own, now).await
+        } else {
+            self.of_single_node(own)
+        };
+        report.diagnose(now.unix_ms());
+        report
+    }
+
+    /// A node that cannot be part of a cluster.
+    fn of_single_node(&self, own: NodeAnswer) -> ClusterReport {
+        let node_id = self.me.to_string();
+        let member = MemberReport {
+            node_id: node_id.clone(),
+            health: "alive".to_owned(),
+            phase: Some(NodeState::Serving.to_string()),
+            client: self.address.as_deref().and_then(client_address),
+            build: Some(BUILD.to_owned()),
+            linked: true,
+            report: Some(own.report),
+            ..MemberReport::default()
+        };
+        let name = node_id.clone();
+        let mut report = ClusterReport {
+            node_id,
+            name: name.clone(),
+            members: vec![member],
+            forecast: Forecast::of(&own.forecast),
+            ..Default::default()
+        };
+        report.add_up(vec![(name, own.lists)]);
+        report
+    }
+
+    async fn of_cluster(&self, grace: Duration, own: NodeAnswer, now: Timestamp) -> ClusterReport {
+        let overview = self.overviews.last();
+        let others = overview.members.iter().filter(|&(node, it)| node != self.me && it.is_live());
+        let others: Vec<NodeId> = others.map(|(node, _)| node).collect();
+        let answers = self.inspection.collect_reports(&others, now).await;
+        let mut answers: BTreeMap<NodeId, Option<NodeAnswer>> =
+            others.into_iter().zip(answers).collect();
+        answers.insert(self.me, Some(own));
+        // A node that did not answer may have been declared down in the meantime.
+        let overview = self.overviews.last();
+        let mut reader = self.view.reader();
+        let view = reader.view();
+        let mut members = known_members(self, &overview, view);
+        add_departures(&mut members, self, view, grace, self.cluster_clock.unix_ms());
+        let settings = self.configuration.settings_in_force();
+        let slots = SlotSummary::of(view);
+        let clocks = self.peers.wall_clocks().ahead_ms(self.me);
+        let mut lists = Vec::new();
+        let mut delays = BTreeMap::new();
+        let mut transfers = Vec::new();
+        let mut forecast = Vec::new();
+        let ring = ring_report(&overview, &slots);
+        for (&node, member) in &mut members {
+            let owned = view.roster().index_of(node).map(|index| slots.owned[usize::from(index)]);
+            let (primary, all) = owned.unwrap_or_default();
+            let share =
+                |owned: u32| ring.as_ref().map(|ring| f64::from(owned) / ring.slots.max(1) as f64);
+            member.primary_share = share(primary);
+            member.copies_share = share(all);
+            member.clock_ahead_s = clocks.get(&node).map(|&ahead_ms| ahead_ms as f64 / 1000.0);
+            if let Some(answer) = answers.remove(&node).flatten() {
+                member.report = Some(answer.report);
+                lists.push((overview.name(node), answer.lists));
+                delays.insert(overview.name(node), answer.delays);
+                transfers.extend(answer.transfers);
+                forecast.extend(answer.forecast);
+            }
+        }
+        let mut members: Vec<MemberReport> = members.into_values().collect();
+        members.sort_by(|one, other| one.display_name().cmp(other.display_name()));
+        let mut report = ClusterReport {
+            node_id: self.me.to_string(),
+            name: overview.name(self.me),
+            cluster: Some(self.settings.cluster_name.clone()),
+            copies: settings.copies.into(),
+            settings: Some(node_report::settings(settings)),
+            write_ack: self.write_ack.to_string(),
+            ring: ring.map(|ring| RingReport { transfers, ..ring }),
+            members,
+            forecast: Forecast::of(&forecast),
+            ..ClusterReport::default()
+        };
+        report.add_up(lists);
+        report.lists.slow_requests.iter_mut().for_each(|request| request.trace(&delays));
+        report
+    }
+
+    /// Where a key lives, and what each of its owners has.
+    pub(crate) async fn key_report(&self, key: &[u8]) -> KeyReport {
+        let now = self.clock.now();
+        let mut reader = self.view.reader();
+        let (hash, slot, slots, owners) = {
+            let view = reader.view();
+            let hash = view.hash(key);
+            let owners = view.read_owners(hash).iter().map(|owner| view.node(owner));
+            let primary = view.primary(hash);
+            let owners: Vec<(NodeId, bool)> =
+                owners.map(|owner| (owner, Some(owner) == primary)).collect();
+            (hash, view.slot(hash), view.read_table().slots().len(), owners)
+        };
+        drop(reader);
+        let own = || node_report::of_item(self, key, now);
+        let mut copies: Vec<CopyReport> = if self.is_joinable {
+            let overview = self.overviews.last();
+            let nodes: Vec<NodeId> = owners.iter().map(|&(owner, _)| owner).collect();
+            let items = self.inspection.inspect(&nodes, Some(key), now).await;
+            let items = items.iter().zip(&owners).map(|(item, &(owner, is_primary))| {
+                let item = if owner == self.me { Ok(own()) } else { answer_of(item.as_deref()) };
+                copy(overview.name(owner), is_primary, item)
+            });
+            items.collect()
+        } else {
+            vec![copy(self.me.to_string(), true, Ok(own()))]
+        };
+        copies.sort_by_key(|copy| !copy.is_primary);
+        KeyReport {
+            key: UriEncoded(key).to_string(),
+            hash: format!("{:016x}", hash.0),
+            slot: slot.into(),
+            slots: slots as u64,
+            copies,
+        }
+    }
+
+    /// The owners of slots that are evenly spaced over the ring.
+    pub(crate) fn ring_map(&self) -> RingMap {
+        let mut reader = self.view.reader();
+        let view = reader.view();
+        let overview = self.is_joinable.then(|| self.overviews.last());
+        let name = |node: NodeId| match &overview {
+            Some(overview) => overview.name(node),
+            None => node.to_string(),
+        };
+        let slots = view.read_table().slots().len() as u64;
+        let shown = slots.min(SLOTS_SHOWN.into());
+        let owners = (0..shown).map(|number| {
+            let owners = view.read_table().slot_owners((number * slots / shown) as u32);
+            let live = owners.into_iter().flat_map(|owners| owners.iter().collect::<Vec<_>>());
+            live.filter(|&owner| view.roster().keeps_copies(owner)).collect()
+        });
+        let owners = owners.collect();
+        let nodes = view.nodes().iter().map(|&node| name(node)).collect();
+        RingMap { slots, nodes, owners }
+    }
+}
+
+/// This node and the members that gossip knows, without their own reports.
+fn known_members(
+    statistics: &Statistics,
+    overview: &ClusterOverview,
+    view: &ClusterView,
+) -> BTreeMap<NodeId, MemberReport> {
+    // Gossip still tells a new node of those that died before its start.
+    let others = overview.members.iter().filter(|&(node, member)| {
+        node != statistics.me && (member.is_live() || view.roster().index_of(node).is_some())
+    });
+    let others = others.map(|(node, member)| {
+        let explain = |me| overview.members.explain_incompatibility(node, me);
+        let incompatible = overview.info.as_ref().and_then(explain);
+        (node, MemberReport { incompatible, ..other_member(node, member, statistics) })
+    });
+    others.chain(overview.info.as_ref().map(|info| (info.node, own_member(info)))).collect()
+}
+
+/// Adds what became of the nodes that are down. One that died is listed for as long as it is missed,
+/// and any other while it still owns keys.
+fn add_departures(
+    members: &mut BTreeMap<NodeId, MemberReport>,
+    statistics: &Statistics,
+    view: &ClusterView,
+    grace: Duration,
+    now_ms: u64,
+) {
+    let departures = statistics.departures.locked().all();
+    for departure in departures {
+        let node = NodeId(departure.node_id);
+        let known = members.get(&node);
+        if known.is_some_and(|it| it.health != "down" || it.generation > departure.generation) {
+            continue;
+        }
+        let Departure { fate, since_ms, .. } = departure;
+        let owns_keys = view.roster().index_on_read_ring(node).is_some();
+        if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
+            let member = members.remove(&node).filter(|member| member.name.is_some());
+            let down_for = Duration::from_millis(now_ms.saturating_sub(since_ms));
+            let member = MemberReport {
+                stopped: fate == Fate::Stopped,
+                down_for_s: (fate == Fate::Died).then_some(down_for.as_secs_f64()),
+                grace_left_s: grace
+                    .checked_sub(down_for)
+                    .filter(|_| matches!(fate, Fate::Died | Fate::Stopped))
+                    .map(|left| left.as_secs_f64()),
+                ..member.unwrap_or_else(|| departed_member(departure))
+            };
+            members.insert(node, member);
+        } else {
+            members.remove(&node);
+        }
+    }
+}
+
+fn departed_member(departure: Departure) -> MemberReport {
+    MemberReport {
+        node_id: NodeId(departure.node_id).to_string(),
+        name: Some(departure.name),
+        health: "down".to_owned(),
+        zone: Some(departure.zone),
+        client: Some(departure.client),
+        generation: departure.generation,
+        ..MemberReport::default()
+    }
+}
+
+fn answer_of(item: Option<&[u8]>) -> CopyAnswer {
+    serde_json::from_slice(item.ok_or(NoAnswer)?).map_err(|_| NoAnswer)
+}
+
+/// The answer of an owner: the item, if it has one.
+type CopyAnswer = Result<Option<ItemReport>, NoAnswer>;
+
+struct NoAnswer;
+
+fn copy(node: String, is_primary: bool, answer: CopyAnswer) -> CopyReport {
+    let answered = answer.is_ok();
+    CopyReport { node, is_primary, answered, item: answer.unwrap_or_default() }
+}
+
+fn ring_report(overview: &Arc<ClusterOverview>, slots: &SlotSummary) -> Option<RingReport> {
+    let info = overview.info.as_ref()?;
+    Some(RingReport {
+        phase: overview.ring_phase()?.to_string(),
+        epoch: overview.epoch.unwrap_or(info.generation),
+        waits_for: overview.phase_waits_for.iter().map(ToString::to_string).collect(),
+        slots: slots.slots.into(),
+        slots_with_too_few_copies: slots.too_few_copies.into(),
+        slots_without_copy: slots.without_copy.into(),
+        transfers: Vec::new(),
+    })
+}
+
+/// The address for clients, made from the host name, address and port in memcached's format.
+fn client_address(advertised: &str) -> Option<String> {
+    let mut parts = advertised.split('|');
+    let host = parts.next()?;
+    let port = parts.next_back()?;
+    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+fn member_info(info: &NodeInfo) -> MemberReport {
+    MemberReport {
+        node_id: info.node.to_string(),
+        name: Some(info.name.to_string()),
+        phase: Some(info.state.to_string()),
+        zone: Some(info.zone.to_string()),
+        weight: Some(info.weight),
+        client: Some(info.client.to_string()),
+        peer: Some(info.peer.to_string()),
+        admin: info.admin.map(|admin| admin.to_string()),
+        build: Some(info.build.to_string()),
+        impairment: info.fitness.impairment().map(|why| why.to_string()),
+        rotation: rotation(info),
+        generation: info.generation,
+        ..MemberReport::default()
+    }
+}
+
+fn rotation(info: &NodeInfo) -> Option<RotationReport> {
+    let (step, new) = match info.secrets {
+        HeldSecrets::One(_) => return None,
+        HeldSecrets::AcceptsNew { new, .. } => (RotationStep::AcceptsNew, new),
+        HeldSecrets::AcceptsOld { new, .. } => (RotationStep::AcceptsOld, new),
+    };
+    // Sixteen bits show that two nodes differ, and are too few to confirm a guess.
+    Some(RotationReport { step, new_secret: format!("{:04x}", new.0 >> 16) })
+}
+
+fn own_member(info: &NodeInfo) -> MemberReport {
+    MemberReport { health: Liveness::Alive.name().to_owned(), linked: true, ..member_info(info) }
+}
+
+fn other_member(node: NodeId, member: &Member, statistics: &Statistics) -> MemberReport {
+    let info = member.info.as_ref().map(member_info).unwrap_or_default();
+    // An impaired node that is down without having withdrawn has died after all.
+    let has_withdrawn = member.current_info().is_some_and(|info| info.fitness.is_withdrawn());
+    let peer = statistics.peers.get(node);
+    let linked = peer.as_ref().filter(|peer| peer.is_linked());
+    let round_trip_s = linked.map(|peer| peer.round_trip().as_secs_f64());
+    MemberReport {
+        node_id: node.to_string(),
+        health: member.liveness.name().to_owned(),
+        generation: member.generation,
+        linked: linked.is_some(),
+        unreachable: statistics.peers.is_unreachable(node),
+        round_trip_s: round_trip_s.filter(|&round_trip_s| round_trip_s > 0.0),
+        calls: linked.map_or(0, |peer| peer.calls() as u64),
+        stale_slots: if member.is_live() { statistics.repairs.stale.count(node).into() } else { 0 },
+        impairment: info.impairment.clone().filter(|_| member.is_live() || has_withdrawn),
+        ..info
+    }
+}

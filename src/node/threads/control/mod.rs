@@ -1,0 +1,766 @@
+//! The control thread: it runs gossip, the links for cluster messages, and the controller that
+//! handles both.
+
+mod alone;
+mod dismissals;
+mod events;
+mod lanes;
+pub(crate) mod log_lines;
+mod ring_builder;
+pub(crate) mod seeds;
+
+use crate::server::cluster_config::ClusterConfig;
+use crate::settings::{BUILD, Settings, random_id};
+use crate::shutdown::Shutdown;
+use crate::threads::control::dismissals::Dismissals;
+use crate::wiring::NodeParts;
+use alone::Standalone;
+use events::{ControlEvent, EventQueue};
+use lanes::{BoundLanes, bind_lanes};
+use log_lines::{
+    NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_refused_writes, log_settings,
+    log_unlinked, waits_line,
+};
+use ringcached_calls::Peers;
+use ringcached_cluster::epochs::EpochReport;
+use ringcached_cluster::{
+    ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
+};
+use ringcached_control::{ControlEffect, Controller, ControllerConfig, NodeConfiguration};
+use ringcached_credentials::Secret;
+use ringcached_frontend::ShutdownMode;
+use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
+use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
+use ringcached_protocol::item::Version;
+use ringcached_replication::{ClusterClock, JournalQueue};
+use ringcached_ring::Node;
+use ringcached_sync::Locked;
+use ringcached_telemetry::{Delays, Heartbeats, IGNORED_GOSSIP, RefusalLog, Threads, now};
+use ringcached_wire::gossip::Identity;
+use ringcached_wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
+use seeds::SeedSearch;
+use std::fmt;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::panic::resume_unwind;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::{JoinError, spawn_local};
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::{error, info, warn};
+
+/// How often the controller ticks while it has work.
+const TICK: Duration = Duration::from_millis(5);
+
+/// How often the controller ticks without work of its own, even if the workers are busy.
+const TICK_IDLE: Duration = Duration::from_millis(25);
+
+/// How often the controller ticks while requests wait for it.
+const TICK_URGENT: Duration = Duration::from_millis(1);
+
+/// After a tick, the next one waits for this many times as long, within limits. In a large cluster a
+/// tick takes long, and links to other nodes need the thread too.
+const TICK_REST: u32 = 8;
+
+/// How long a stopping node waits for its peers to finish their requests to it. A peer that is merely
+/// short of CPU answers within this time, and one that takes longer is about to be declared down.
+const SHUTDOWN_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The control thread, which stops when this is dropped.
+#[derive(Debug)]
+pub(crate) struct ControlThread {
+    thread: Option<JoinHandle<()>>,
+    /// Starts the search for other nodes. None once it has begun.
+    search_tx: Option<mpsc::Sender<()>>,
+    stop: Arc<Notify>,
+    name: String,
+    address: SocketAddr,
+    neighbour: Option<SocketAddr>,
+    grace: Duration,
+}
+
+/// One receiver for each worker, in worker order. It yields the lane that the worker serves beside
+/// its clients, as soon as the node has peers.
+pub(crate) type WorkerLanes = Vec<oneshot::Receiver<Lane>>;
+
+/// The epochs of the warm file, before the controller starts and after it has ended.
+pub(crate) type SavedEpochs = Arc<Mutex<Option<EpochReport>>>;
+
+/// The gossip socket. `taken` is the address that was wanted, if another process has it.
+#[derive(Debug)]
+pub(crate) struct PeerSocket {
+    pub(crate) socket: UdpSocket,
+    pub(crate) taken: Option<SocketAddr>,
+}
+
+impl ControlThread {
+    /// Starts the thread, and prepares everything up to the search for other nodes, which begins
+    /// with [`ControlThread::start_search`]. `client` is the address at which clients reach this node.
+    pub(crate) fn open(
+        config: ClusterConfig,
+        me: Node,
+        client: Box<str>,
+        PeerSocket { socket, taken }: PeerSocket,
+        epochs: &SavedEpochs,
+        node: &Arc<NodeParts>,
+    ) -> io::Result<(Self, WorkerLanes)> {
+        let address = config.address(&socket)?;
+        let grace = config.grace;
+        let name = config.node_name.clone();
+        let stop = Arc::new(Notify::new());
+        let (ready_tx, ready_rx) = mpsc::channel();
+        let (search_tx, search_rx) = mpsc::channel();
+        let workers = (0..node.settings.threads.clamp(1, LANES_MAX)).map(|_| oneshot::channel());
+        let (workers, lanes) = workers.unzip();
+        // A later start gets a higher generation, even if the clock was set back a little.
+        let generation = now().unix_ms();
+        let configured = node.control.configuration.configured_settings();
+        let start = NodeStart {
+            node: me,
+            epochs: Arc::clone(epochs),
+            client,
+            generation,
+            configured,
+            workers,
+        };
+        let node = Arc::clone(node);
+        let stop_signal = Arc::clone(&stop);
+        let run = move || {
+            let _guard = node.shutdown.on_panic();
+            let builder =
+                Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+            match builder {
+                Ok(runtime) if config.starts_alone => {
+                    let standalone = Standalone { config, start, socket, taken, node };
+                    runtime.block_on(standalone.run(&stop_signal, &ready_tx, &search_rx));
+                }
+                Ok(runtime) => runtime.block_on(async {
+                    let seal = config.seal();
+                    match ControlLoop::open(config, start, socket, seal, &node) {
+                        Ok(control_loop) => {
+                            let _ = ready_tx.send(Ok(None));
+                            // Nothing else on this thread runs until then, gossip included.
+                            if search_rx.recv().is_ok() {
+                                control_loop.run_as_task(&stop_signal).await;
+                            }
+                        }
+                        Err(why) => drop(ready_tx.send(Err(why))),
+                    }
+                }),
+                Err(why) => drop(ready_tx.send(Err(why))),
+            }
+        };
+        let thread = thread::Builder::new().name("control".to_owned()).spawn(run)?;
+        match ready_rx.recv() {
+            Ok(Ok(neighbour)) => {
+                let thread = Some(thread);
+                let search_tx = Some(search_tx);
+                Ok((Self { thread, search_tx, stop, name, address, neighbour, grace }, lanes))
+            }
+            Ok(Err(why)) => Err(why),
+            Err(_) => Err(io::Error::other("the control thread ended")),
+        }
+    }
+
+    /// Starts to look for other nodes, and lets them find this one.
+    pub(crate) fn start_search(&mut self) {
+        // If the thread has ended, it has already reported why.
+        let _ = self.search_tx.take().map(|search_tx| search_tx.send(()));
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The gossip address of this node.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// How long a member that is down keeps its keys.
+    pub(crate) fn grace(&self) -> Duration {
+        self.grace
+    }
+
+    /// Another node on this machine that this one could join, but was not told to.
+    pub(crate) fn neighbour(&self) -> Option<SocketAddr> {
+        self.neighbour
+    }
+}
+
+/// The identity of a starting node, and the channels to its workers.
+pub(crate) struct NodeStart {
+    pub(crate) node: Node,
+    client: Box<str>,
+    pub(crate) generation: u64,
+    pub(crate) configured: ClusterSettings,
+    epochs: SavedEpochs,
+    /// Where the workers receive their lanes.
+    workers: Vec<oneshot::Sender<Lane>>,
+}
+
+impl NodeStart {
+    /// The first info that the node announces.
+    pub(crate) fn info(
+        &self,
+        config: &ClusterConfig,
+        state: NodeState,
+        peer: SocketAddr,
+        rpc_port: u16,
+    ) -> NodeInfo {
+        NodeInfo {
+            node: self.node.id,
+            name: config.node_name.as_str().into(),
+            generation: self.generation,
+            sequence: 1,
+            client: self.client.clone(),
+            peer,
+            rpc_port,
+            admin: config.admin,
+            zone: config.zone.as_str().into(),
+            weight: self.node.weight,
+            state,
+            // A node that serves from the start has no peer to learn the time from.
+            serves_since: if state == NodeState::Serving { self.generation } else { 0 },
+            is_warm: false,
+            flush_floor: Version::ZERO,
+            build: BUILD.into(),
+            fitness: Fitness::Fit,
+            secrets: config.keyring.secret_ids(),
+            configured: self.configured,
+            newer_fields: Box::default(),
+        }
+    }
+}
+
+impl Drop for ControlThread {
+    /// Announces that this node leaves, and waits for the thread.
+    fn drop(&mut self) {
+        self.stop.notify_one();
+        self.search_tx = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread was already reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// How often a joining node checks how many of its seeds it has met.
+const SEED_CHECK_PERIOD: Duration = Duration::from_millis(50);
+
+/// Logged when a node steps down because it cannot call most of the others.
+const STEPPED_DOWN: &str = "this node stopped serving: it has no links to most serving nodes, \
+    though gossip reaches them. It will rejoin once the links are back";
+
+/// Passes on what gossip reports. If the task of gossip panics, the node stops.
+fn reporter(
+    inbox: Arc<EventQueue>,
+    node: &Arc<NodeParts>,
+) -> impl FnMut(GossipReport) + Send + 'static {
+    let guard = node.shutdown.on_panic();
+    let refusals = Arc::clone(&node.refusals);
+    move |report| {
+        // The closure, and so the task, owns it.
+        let _ = &guard;
+        match report {
+            GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event)),
+            GossipReport::DatagramDropped { from, why, .. } => {
+                refusals.reject(IGNORED_GOSSIP, from, &why.to_string(), now());
+            }
+            GossipReport::RejectedBySeed(by) => inbox.put(ControlEvent::Rejected(by)),
+            GossipReport::IdInUse(other) => inbox.put(ControlEvent::IdInUse(other)),
+        }
+    }
+}
+
+/// The event loop of the control thread: gossip, links and the controller.
+pub(crate) struct ControlLoop {
+    controller: Controller,
+    gossip: Gossip,
+    /// The links for cluster messages.
+    control_links: LaneLinks,
+    /// The links of the workers, one lane each.
+    lanes: Vec<LaneLinks>,
+    /// The links for bulk transfers.
+    bulk: Arc<LaneLinks>,
+    transfer_thread: JoinHandle<()>,
+    process_watch: ProcessWatch,
+    inbox: Arc<EventQueue>,
+    generation: u64,
+    started: Instant,
+    seed_search: SeedSearch,
+    check_seeds_at: Instant,
+    /// The next tick begins no earlier.
+    rest_until: Instant,
+    /// How many peers this node has asked for the list of dead nodes since it started.
+    peers_asked: usize,
+    config: ClusterConfig,
+    /// Wakes when the secrets are replaced.
+    secrets: watch::Receiver<HeldSecrets<Secret>>,
+    log: NodeLog,
+    epochs: SavedEpochs,
+    dismissals: Dismissals,
+    peers: Arc<Peers>,
+    journal: Arc<JournalQueue>,
+    delays: Arc<Delays>,
+    refusals: Arc<RefusalLog>,
+    configuration: Arc<NodeConfiguration>,
+    settings: Arc<Settings>,
+    shutdown: Arc<Shutdown>,
+    heartbeats: Arc<Heartbeats>,
+    threads: Threads,
+}
+
+impl ControlLoop {
+    /// Opens the links, gives each worker its lane, and starts gossip.
+    pub(crate) fn open(
+        config: ClusterConfig,
+        mut start: NodeStart,
+        socket: UdpSocket,
+        seal: Seal,
+        node: &Arc<NodeParts>,
+    ) -> io::Result<Self> {
+        // Copies that missed a delete need its tombstone.
+        node.replication.store.keep_tombstones();
+        node.control.drain.set_joined();
+        let secrets = config.keyring.replacements();
+        let layout = config.layout();
+        let address = config.address(&socket)?;
+        let seed_search = SeedSearch::new(&config);
+        let generation = start.generation;
+        let inbox = Arc::new(EventQueue::new(node));
+        let hello = Hello {
+            versions: Versions::OURS,
+            cluster: config.name.as_str().into(),
+            slot_bits: layout.slot_bits,
+            layout: layout_fingerprint(&layout),
+            node: start.node.id,
+            name: config.node_name.as_str().into(),
+            generation,
+            lane: 0,
+            lanes: Box::default(),
+            bulk: 0,
+            dialled: None,
+            confirms: None,
+        };
+        let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
+            bind_lanes(&config, hello, socket.local_addr()?, &node.settings)?;
+        for (worker, lane) in start.workers.drain(..).zip(workers) {
+            // A worker that has ended needs no lane.
+            let _ = worker.send(lane);
+        }
+        spawn_local(control_lane.run(Rc::new(Arc::clone(&inbox))));
+        // The node serves at once if it was alone until now, or if it has no node to join and a
+        // random port that no other node can know.
+        let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
+        let state = if serves { NodeState::Serving } else { NodeState::Joining };
+        let info = start.info(&config, state, address, control_links.local_addr().port());
+
+        let info = NodeInfo { is_warm: node.replication.store.stats().items > 0, ..info };
+        let log = NodeLog::new(&info);
+        let me = NodeGeneration { node: start.node.id, generation };
+        let events = Arc::clone(&inbox);
+        let on_end = move |ended| events.put(ControlEvent::Ended(ended));
+        let process_watch =
+            ProcessWatch::start(me, watch_listener, &config.keyring, &config.name, on_end);
+        let controller = controller_config(&config, &node.settings, &seed_search);
+        let epochs = start.epochs;
+        let start = GossipStart {
+            config: config.gossip.clone(),
+            seal,
+            me: info.clone(),
+            seeds: config.join.clone(),
+            random: random_id().0,
+            time: gossip_time(&node.replication.cluster_clock),
+        };
+        let gossip = Gossip::start(start, socket, reporter(Arc::clone(&inbox), node))?;
+        let thread = node.replication.threads.control();
+        let controller = node.controller(controller, info, epochs.locked().take(), thread);
+        let (bulk, bulk_lane) = bulk;
+        let transfers = super::transfer::start(bulk_lane, Arc::clone(&bulk), Arc::clone(node))?;
+        Ok(Self {
+            controller,
+            gossip,
+            control_links,
+            lanes,
+            bulk,
+            transfer_thread: transfers,
+            process_watch,
+            inbox,
+            generation,
+            started: Instant::now(),
+            seed_search,
+            check_seeds_at: Instant::now(),
+            rest_until: Instant::now(),
+            peers_asked: 0,
+            config,
+            secrets,
+            log,
+            epochs,
+            dismissals: Dismissals::new(node),
+            peers: Arc::clone(&node.replication.peers),
+            journal: Arc::clone(&node.replication.journal),
+            delays: Arc::clone(&node.replication.telemetry.delays),
+            refusals: Arc::clone(&node.refusals),
+            configuration: Arc::clone(&node.control.configuration),
+            settings: Arc::clone(&node.settings),
+            shutdown: Arc::clone(&node.shutdown),
+            heartbeats: Arc::clone(&node.replication.telemetry.heartbeats),
+            threads: node.replication.threads,
+        })
+    }
+
+    /// Sends a gossip announce to this node.
+    pub(crate) fn greet(&self, to: Identity) {
+        self.gossip.greet(to);
+    }
+
+    /// Runs the event loop as a spawned task, because waking a task on its own thread is cheap.
+    pub(crate) async fn run_as_task(self, stop: &Arc<Notify>) {
+        let ended = spawn_local(self.run(Arc::clone(stop))).await;
+        if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
+            resume_unwind(panic);
+        }
+    }
+
+    async fn run(mut self, stop: Arc<Notify>) {
+        let mut tick_at = Instant::now();
+        let inbox = Arc::clone(&self.inbox);
+        spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
+        spawn_local(self.dismissals.clone().keep_asking());
+        loop {
+            tokio::select! {
+                () = inbox.wait() => {
+                    self.handle_events();
+                    if self.controller.is_urgent() && Instant::now() >= self.rest_until {
+                        self.tick();
+                    }
+                }
+                () = self.journal.awaited() => self.handle_events(),
+                () = sleep_until(tick_at) => {
+                    self.delays.note_timer(tick_at.elapsed(), now());
+                    self.tick();
+                    tick_at = Instant::now() + TICK_IDLE;
+                }
+                () = PeerCertificates::renewed(self.config.certificates.as_deref()) => {
+                    self.renew_certificate();
+                }
+                Ok(()) = self.secrets.changed() => self.renew_certificate(),
+                () = stop.notified() => break,
+            }
+            self.run_effects();
+            let pause = if self.controller.is_urgent() {
+                TICK_URGENT
+            } else if self.controller.is_idle() {
+                TICK_IDLE
+            } else {
+                TICK
+            };
+            tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
+        }
+        self.finish_batches().await;
+        *self.epochs.locked() = Some(self.controller.save_epochs());
+        let Self { gossip, control_links, lanes, bulk, transfer_thread, .. } = self;
+        gossip.leave().await;
+        // All lanes stop at once, because each waits a little until its peers know of it.
+        let mut lanes: Vec<_> =
+            lanes.into_iter().map(|lane| spawn_local(async move { lane.stop().await })).collect();
+        lanes.push(spawn_local(async move { bulk.stop().await }));
+        control_links.stop().await;
+        for lane in lanes {
+            let _ = lane.await;
+        }
+        // The transfer thread ends with its lane.
+        let _ = transfer_thread.join();
+    }
+
+    /// Puts new secrets or certificates into use on all lanes. Only then may other nodes hear of them.
+    fn renew_certificate(&mut self) {
+        let secrets = self.config.keyring.secret_ids();
+        match self.config.certificate(self.controller.info().node) {
+            Ok(certificate) => {
+                self.all_lanes().for_each(|lane| lane.renew(&certificate));
+                self.controller.set_secrets(secrets);
+            }
+            Err(why) => error!("links to other nodes keep using the old certificate: {why}"),
+        }
+    }
+
+    /// Stops executing, so that other nodes can take over as soon as they learn that this one
+    /// leaves.
+    async fn finish_batches(&mut self) {
+        let until = Instant::now() + SHUTDOWN_ANSWER_TIMEOUT;
+        while !self.controller.poll_shutdown() {
+            if Instant::now() >= until {
+                warn!(
+                    "stopping without an answer from all nodes, so some of their requests may fail"
+                );
+                break;
+            }
+            self.exchange_messages().await;
+        }
+        let until = Instant::now() + Duration::from_millis(PEER_CLOSE_MS);
+        while !self.controller.has_closed_epoch() && Instant::now() < until {
+            self.exchange_messages().await;
+        }
+        while !self.controller.poll_outbox_closed() {
+            self.exchange_messages().await;
+        }
+    }
+
+    async fn exchange_messages(&mut self) {
+        self.send_messages();
+        let _ = timeout(TICK, self.inbox.wait()).await;
+        self.handle_events();
+        // A tick also sends the messages that wait to be batched.
+        self.tick();
+    }
+
+    fn tick(&mut self) {
+        let began = Instant::now();
+        self.check_seeds();
+        log_failure(self.controller.handle_tick(now()));
+        self.send_messages();
+        let rest_max = if self.controller.is_urgent() { TICK } else { TICK_IDLE };
+        self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max);
+    }
+
+    /// Logs which seeds cannot be joined and why, until this node has joined or may start alone.
+    fn check_seeds(&mut self) {
+        if self.seed_search.is_over || Instant::now() < self.check_seeds_at {
+            return;
+        }
+        self.seed_search.is_over = self.controller.info().state != NodeState::Joining;
+        self.check_seeds_at = Instant::now() + SEED_CHECK_PERIOD;
+        let found = self.gossip.seeds();
+        let since_start = self.started.elapsed();
+        self.controller.set_seeds(self.seed_search.expected(&found));
+        let causes = if self.controller.awaits_seeds(now()) {
+            let unmet = self.controller.unmet_seeds();
+            self.seed_search.causes(&unmet, &found.unresolved, since_start)
+        } else {
+            self.seed_search.causes(&[], &[], since_start)
+        };
+        if let Some(line) = self.seed_search.line(&causes, since_start) {
+            warn!(node = &*self.controller.info().name, "{line}");
+        }
+        self.controller.set_join_troubles(causes);
+    }
+
+    fn handle_events(&mut self) {
+        // In this order: a lease must not be granted from a moment before its request arrived.
+        let events = self.inbox.take();
+        let now = now();
+        for event in events {
+            match event {
+                ControlEvent::Linked(link) => {
+                    log_failure(self.controller.handle_linked(&link));
+                    self.link_lanes(&link);
+                    if self.peers_asked < dismissals::PEERS_ASKED_AT_START {
+                        self.peers_asked += 1;
+                        spawn_local(self.dismissals.clone().ask(link.node()));
+                    }
+                }
+                ControlEvent::Unlinked(link) => {
+                    log_failure(self.controller.handle_unlinked(&link));
+                    self.unlink_lanes(&link);
+                }
+                ControlEvent::Ended(instance) => {
+                    self.controller.handle_process_exit(instance, now);
+                }
+                ControlEvent::Incompatible(instance, why) => self.exclude_node(instance, why),
+                // The process stops already.
+                ControlEvent::IdInUse(_) if self.controller.must_end() => {}
+                ControlEvent::IdInUse(other) if self.controller.may_wait_for_id(now) => {
+                    self.seed_search.id_in_use(other.by, self.started.elapsed());
+                }
+                ControlEvent::IdInUse(other) => {
+                    if self.controller.handle_id_in_use(other) {
+                        self.end_replaced_process(other.by);
+                    } else {
+                        let why = "it has the same --node-id as this node: stop one of them";
+                        self.refusals.reject(IGNORED_GOSSIP, other.by, why, now);
+                    }
+                }
+                ControlEvent::Rejected(by) => self.seed_search.rejected(by, self.started.elapsed()),
+                ControlEvent::RingsBuilt(built) => {
+                    log_failure(self.controller.handle_built_rings(*built));
+                }
+                ControlEvent::Member(event) => {
+                    log_failure(self.controller.handle_event(&event, now));
+                }
+                ControlEvent::Frame(link, frame) => {
+                    match self.controller.handle_frame(&link, &frame, now) {
+                        Ok(false) => link.end("it sent an invalid message"),
+                        result => log_failure(result.map(drop)),
+                    }
+                }
+            }
+            // The replies to later frames must not overtake these.
+            self.send_messages();
+        }
+        log_failure(self.controller.handle_idle());
+        self.send_messages();
+    }
+
+    fn send_messages(&mut self) {
+        while let Some(transmit) = self.controller.poll_transmit() {
+            transmit.send(&self.peers);
+        }
+    }
+
+    /// Stops this process if another one with the same node ID has taken its place, as when it
+    /// stalled and somebody started the node again elsewhere. A process that has not served yet is
+    /// ended by its start, with an error.
+    fn end_replaced_process(&self, by: SocketAddr) {
+        if self.controller.has_served() {
+            error!(
+                "stopping: the process at {by} took over this node's ID while this node was \
+                 stalled"
+            );
+            self.shutdown.begin(ShutdownMode::Graceful);
+        }
+    }
+
+    /// Leaves a node out of the ring, and logs it once.
+    fn exclude_node(&mut self, instance: NodeGeneration, why: Incompatibility) {
+        let excluded = self.controller.handle_incompatible(instance, why);
+        let members = self.controller.members();
+        let me = self.controller.info();
+        if excluded.is_ok_and(|is_new| is_new)
+            && let Some(why) = members.explain_incompatibility(instance.node, me)
+        {
+            warn!(node = members.name(instance.node), "node {why}");
+        }
+    }
+
+    /// Links every lane to a lane of the other node, and every lane of that node to one here.
+    fn link_lanes(&self, link: &Link) {
+        let theirs = link.lanes();
+        if theirs.is_empty() {
+            return;
+        }
+        let lanes = theirs.len().max(self.lanes.len());
+        // An earlier generation of the node may have had more lanes.
+        self.lanes.iter().for_each(|lane| lane.forget_above(link.node(), lanes as u16));
+        for number in 0..lanes {
+            let ours = number % self.lanes.len();
+            let theirs = theirs[number % theirs.len()];
+            let lane = number as u16 + 1;
+            self.lanes[ours].add_peer(link.node(), lane, theirs, link.generation());
+        }
+    }
+
+    /// Ends the links of the workers with the first link to a node. Only that one notices silence, so
+    /// that an idle node costs the same however many workers it has.
+    fn unlink_lanes(&self, link: &Link) {
+        self.lanes.iter().for_each(|lane| lane.forget(link.node()));
+    }
+
+    fn all_lanes(&self) -> impl Iterator<Item = &LaneLinks> {
+        std::iter::once(&self.control_links).chain(&self.lanes).chain(std::iter::once(&*self.bulk))
+    }
+
+    fn run_effects(&mut self) {
+        if let Some(build) = self.controller.poll_ring_build() {
+            ring_builder::start_build(build, &self.inbox, self.shutdown.on_panic());
+        }
+        while let Some(effect) = self.controller.poll_effect() {
+            match effect {
+                ControlEffect::Link { node, address, generation } => {
+                    self.control_links.add_peer(node, 0, address, generation);
+                    self.process_watch.watch(node, address, generation);
+                    self.lanes.iter().for_each(|lane| lane.end_older_links(node, generation));
+                    self.bulk.end_older_links(node, generation);
+                }
+                ControlEffect::Greet(lost) => self.gossip.greet(lost),
+                ControlEffect::DeclareDown(peer) => {
+                    self.gossip.declare_down(peer.node, peer.generation);
+                }
+                ControlEffect::Claim(claim) => self.gossip.set_claim(claim),
+                ControlEffect::Forget(node) => {
+                    self.all_lanes().for_each(|lane| lane.forget(node));
+                    self.process_watch.forget(node);
+                }
+                ControlEffect::GossipInfo(info) => {
+                    if info.generation > self.generation {
+                        self.generation = info.generation;
+                        self.all_lanes().for_each(|lane| lane.set_generation(info.generation));
+                        self.process_watch.set_generation(info.generation);
+                    }
+                    self.log.log_own_state(&info);
+                    self.gossip.set_info(info);
+                }
+                ControlEffect::LogMember(change, name) => {
+                    self.log.log_member(&change, &name, self.controller.members());
+                }
+                ControlEffect::LogRingPhase(phase, epoch) => self.log.log_ring_phase(phase, epoch),
+                ControlEffect::LogSettings(settings) => {
+                    log_settings(settings, self.configuration.configured_settings());
+                }
+                ControlEffect::LogWritesAccepted(true, seen) => {
+                    info!("writes are accepted: {seen} nodes are serving");
+                }
+                ControlEffect::LogWritesAccepted(false, seen) => {
+                    log_refused_writes(seen, &self.settings);
+                }
+                ControlEffect::LogPhaseWait(waits) => warn!("{}", waits_line(&waits)),
+                ControlEffect::LogRefusedPlan(epoch, flaw) => {
+                    error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
+                }
+                ControlEffect::LogLostKeys(percent) => log_lost_keys(percent),
+                ControlEffect::LogDropped(items, reason) => log_dropped(items, reason),
+                ControlEffect::LogUnlinked(node) => log_unlinked(node, self.controller.members()),
+                ControlEffect::LogSteppedDown => warn!("{STEPPED_DOWN}"),
+                ControlEffect::LogFitness(fitness) => log_fitness(fitness),
+                ControlEffect::LogClock(ahead_ms) => log_clock(ahead_ms),
+            }
+        }
+    }
+}
+
+fn log_failure<E: fmt::Display>(result: Result<(), E>) {
+    if let Err(why) = result {
+        error!("cannot update the cluster view: {why}");
+    }
+}
+
+fn controller_config(
+    config: &ClusterConfig,
+    settings: &Settings,
+    seed_search: &SeedSearch,
+) -> ControllerConfig {
+    ControllerConfig {
+        layout: config.layout(),
+        grace: config.grace,
+        seeds: seed_search.expected(&SeedsFound::default()),
+        bootstrap_wait_all_met: seed_search.wait_all_met,
+        bootstrap_wait_most_met: seed_search.wait_most_met,
+        rediscovery_period: config.gossip.search_alone_period,
+        detection_time: config.gossip.detection_time(),
+        discovery: settings.discovery,
+        min_nodes_for_writes: settings.min_nodes_for_writes,
+    }
+}
+
+/// Lets gossip stamp its datagrams with the cluster's time, and pass that of others on.
+fn gossip_time(clock: &ClusterClock) -> Arc<dyn ClusterTime> {
+    Arc::new(GossipTime(clock.clone()))
+}
+
+#[derive(Debug)]
+struct GossipTime(ClusterClock);
+
+impl ClusterTime for GossipTime {
+    fn unix_ms(&self) -> u64 {
+        self.0.unix_ms()
+    }
+
+    fn observe_time(&self, unix_ms: u64) {
+        self.0.observe_time(unix_ms);
+    }
+}

@@ -1,0 +1,296 @@
+//! How long a node waits for the nodes that it was told to join, and why it does not find them.
+//! Gossip contacts them.
+//!
+//! A node that serves alone accepts writes that the others do not know of, and overwrites theirs.
+//! So such a node never bootstraps a cluster without its seeds. It keeps trying, and reports for
+//! each seed why it cannot be joined, so that an operator can fix the cause.
+
+use crate::server::cluster_config::ClusterConfig;
+use ringcached_cluster::Seeds;
+use ringcached_gossip::{Seed, SeedsFound, TcpService};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+
+/// Seconds that nodes wait for their remaining seeds before they bootstrap a cluster, once they
+/// have reached most of them. A slow seed may know of a cluster.
+const JOIN_TIMEOUT_S: u64 = 10;
+
+/// Shortest and longest pause in seconds between two log lines that say why a node cannot join.
+const JOIN_LOG_S: std::ops::RangeInclusive<u64> = 5..=60;
+
+/// Maximum seeds that a node which cannot join probes for other services. A wrong port shows at the
+/// first seeds already.
+const JOIN_PROBED_MAX: usize = 4;
+
+/// How many probe periods a cluster needs to find a node at an address that it knows. The failure
+/// detector probes each node about once per period.
+const PROBES: u32 = 4;
+
+/// How long a node waits for others before the log mentions `--bootstrap`, which can split a cluster.
+const BOOTSTRAP_HINT_AT: Duration = Duration::from_secs(120);
+
+/// When the first causes are logged. A seed that answers at all usually does so earlier.
+const FIRST_LOG_AT: Duration = Duration::from_secs(1);
+
+/// How long the cause "another cluster" stands after a seed has last rejected this node.
+const REJECTION_LASTS: Duration = Duration::from_secs(10);
+
+/// How long a node looks for others, and why it does not find its seeds.
+#[derive(Debug)]
+pub(crate) struct SeedSearch {
+    /// The nodes to join. Empty if this node may be the first.
+    seeds: Vec<Seed>,
+    /// The node serves, or has served.
+    pub(crate) is_over: bool,
+    /// How long to look if all seeds were met, or there are none.
+    pub(crate) wait_all_met: Duration,
+    /// How long to look if most seeds were met.
+    pub(crate) wait_most_met: Duration,
+    next_log_at: Duration,
+    log_interval: Duration,
+    /// The causes that were last logged.
+    logged_causes: Vec<Box<str>>,
+    /// When each seed last said that it belongs to another cluster.
+    rejected: BTreeMap<SocketAddr, Duration>,
+    /// Another process with this node's ID, and when it last said so.
+    id_holder: Option<(SocketAddr, Duration)>,
+    silent: watch::Sender<Vec<SocketAddr>>,
+    services: watch::Receiver<BTreeMap<SocketAddr, TcpService>>,
+}
+
+impl SeedSearch {
+    /// Starts the search. Call it on the control thread, which also runs the task that probes
+    /// silent seeds.
+    pub(crate) fn new(config: &ClusterConfig) -> Self {
+        let seeds = if config.bootstrap { Vec::new() } else { config.join.clone() };
+        // No other node can know a port that was just chosen at random.
+        let may_be_known = config.listen.port() != 0 || !config.join.is_empty();
+        let wait_all_met =
+            if may_be_known { PROBES * config.gossip.probe_period } else { Duration::ZERO };
+        let (silent, watched) = watch::channel(Vec::new());
+        let (found, services) = watch::channel(BTreeMap::new());
+        if !seeds.is_empty() {
+            spawn_local(probe(watched, found));
+        }
+        Self {
+            seeds,
+            is_over: false,
+            wait_all_met,
+            wait_most_met: Duration::from_secs(JOIN_TIMEOUT_S),
+            next_log_at: FIRST_LOG_AT,
+            log_interval: Duration::from_secs(*JOIN_LOG_S.start()),
+            logged_causes: Vec::new(),
+            rejected: BTreeMap::new(),
+            id_holder: None,
+            silent,
+            services,
+        }
+    }
+
+    /// The seeds that this node has to meet, given what their names resolve to.
+    pub(crate) fn expected(&self, found: &SeedsFound) -> Seeds {
+        let has_names = self.seeds.iter().any(Seed::is_name);
+        match (self.seeds.is_empty(), found.addresses.is_empty()) {
+            (true, _) => Seeds::default(),
+            // The names were not looked up yet, or none has an address.
+            (false, true) => Seeds { unresolved: self.seeds.len(), has_names, ..Seeds::default() },
+            (false, false) => Seeds {
+                addresses: found.addresses.iter().copied().collect(),
+                unresolved: found.unresolved.len(),
+                has_names,
+            },
+        }
+    }
+
+    /// Notes that a seed belongs to another cluster.
+    pub(crate) fn rejected(&mut self, by: SocketAddr, since_start: Duration) {
+        self.rejected.insert(by, since_start);
+    }
+
+    /// Notes that the seeds ignore this node, because the process at `by` has its ID.
+    pub(crate) fn id_in_use(&mut self, by: SocketAddr, since_start: Duration) {
+        self.id_holder = Some((by, since_start));
+    }
+
+    fn id_holder(&self, since_start: Duration) -> Option<SocketAddr> {
+        let (by, at) = self.id_holder?;
+        (since_start < at + REJECTION_LASTS).then_some(by)
+    }
+
+    /// The cause for each seed that cannot be joined, one sentence each.
+    pub(crate) fn causes(
+        &self,
+        unmet: &[SocketAddr],
+        unresolved: &[Box<str>],
+        since_start: Duration,
+    ) -> Vec<Box<str>> {
+        if let Some(by) = self.id_holder(since_start).filter(|_| !unmet.is_empty()) {
+            return vec![format!("the process at {by} is still using this node's ID").into()];
+        }
+        self.silent.send_if_modified(|silent| {
+            let is_news = silent != unmet;
+            if is_news {
+                *silent = unmet.to_vec();
+            }
+            is_news
+        });
+        let services = self.services.borrow();
+        let cause = |seed: &SocketAddr| {
+            let rejected = self.rejected.get(seed);
+            if rejected.is_some_and(|&at| since_start < at + REJECTION_LASTS) {
+                format!(
+                    "{seed}: that node has a different secret or cluster name (--secret-file, \
+                     --cluster)"
+                )
+            } else {
+                silence(*seed, services.get(seed))
+            }
+        };
+        let names = unresolved.iter().map(|name| format!("{name}: the name does not resolve"));
+        unmet.iter().map(cause).chain(names).map(Into::into).collect()
+    }
+
+    /// The line to log about these causes, if one is due. New causes are logged at once, and known
+    /// ones less and less often.
+    pub(crate) fn line(&mut self, causes: &[Box<str>], since_start: Duration) -> Option<String> {
+        let is_news = since_start >= FIRST_LOG_AT && self.logged_causes != causes;
+        if causes.is_empty() || since_start < self.next_log_at && !is_news {
+            return None;
+        }
+        if is_news {
+            self.log_interval = Duration::from_secs(*JOIN_LOG_S.start());
+        }
+        self.next_log_at = since_start + self.log_interval;
+        self.log_interval = (2 * self.log_interval).min(Duration::from_secs(*JOIN_LOG_S.end()));
+        self.logged_causes = causes.to_vec();
+        let advice = if self.id_holder(since_start).is_some() {
+            "If that process is meant to keep running, give this one a different --node-id"
+        } else if since_start < BOOTSTRAP_HINT_AT {
+            "To start a new cluster, start the other nodes now"
+        } else {
+            "If those nodes will never return, start one node with --bootstrap"
+        };
+        let causes = causes.join("; ");
+        Some(format!("not in a cluster yet: {causes}. This node keeps trying. {advice}"))
+    }
+}
+
+/// Explains why a seed does not answer.
+fn silence(seed: SocketAddr, service: Option<&TcpService>) -> String {
+    match service {
+        None => format!("{seed}: no node answers"),
+        Some(TcpService::Memcached(Some(peer))) => {
+            format!("{seed}: this is a client port; join that node at {peer}")
+        }
+        Some(TcpService::Memcached(None)) => {
+            format!("{seed}: this is a memcached client port; use the node's --peer-listen address")
+        }
+        Some(TcpService::Other) => format!(
+            "{seed}: no node answers, and another service is using that TCP port; use the node's \
+             --peer-listen address"
+        ),
+    }
+}
+
+/// Probes which services run at silent seeds, until the search is dropped.
+async fn probe(
+    mut silent: watch::Receiver<Vec<SocketAddr>>,
+    found: watch::Sender<BTreeMap<SocketAddr, TcpService>>,
+) {
+    while silent.wait_for(|silent| !silent.is_empty()).await.is_ok() {
+        let seeds = silent.borrow().clone();
+        let mut services = BTreeMap::new();
+        for seed in seeds.into_iter().take(JOIN_PROBED_MAX) {
+            services.extend(TcpService::probe(seed).await.map(|service| (seed, service)));
+        }
+        found.send_replace(services);
+        sleep(Duration::from_secs(*JOIN_LOG_S.start())).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(port: u16) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], port))
+    }
+
+    const fn s(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn seed_search(services: BTreeMap<SocketAddr, TcpService>) -> SeedSearch {
+        SeedSearch {
+            seeds: vec![Seed::At(at(7)), Seed::Named("cache:8".into())],
+            is_over: false,
+            wait_all_met: s(2),
+            wait_most_met: s(10),
+            next_log_at: FIRST_LOG_AT,
+            log_interval: s(5),
+            logged_causes: Vec::new(),
+            rejected: BTreeMap::new(),
+            id_holder: None,
+            silent: watch::channel(Vec::new()).0,
+            services: watch::channel(services).1,
+        }
+    }
+
+    #[test]
+    fn each_seed_has_a_cause_of_its_own() {
+        let client = TcpService::Memcached(Some(at(7946)));
+        let services = [(at(1), client), (at(2), TcpService::Other)].into();
+        let mut seed_search = seed_search(services);
+        seed_search.rejected(at(3), s(20));
+        let seeds = [1, 2, 3, 4].map(at);
+        let causes = seed_search.causes(&seeds, &["cache:8".into()], s(21));
+        let expected = [
+            "join that node at 127.0.0.1:7946",
+            "another service",
+            "secret",
+            "no node",
+            "does not resolve",
+        ];
+        assert_eq!(causes.len(), expected.len());
+        for (cause, expected) in causes.iter().zip(expected) {
+            assert!(cause.contains(expected), "{cause}");
+        }
+        let later = seed_search.causes(&seeds[2..3], &[], s(31));
+        assert_eq!(later, ["127.0.0.1:3: no node answers".into()], "it has been silent since");
+        assert_eq!(*seed_search.silent.borrow(), seeds[2..3]);
+    }
+
+    #[test]
+    fn new_causes_are_logged_at_once_and_known_ones_less_and_less_often() {
+        let mut seed_search = seed_search(BTreeMap::new());
+        let one = [Box::from("one")];
+        let other = [Box::from("other")];
+        let mut logged = |causes: &[Box<str>], from, to| -> Vec<u64> {
+            (from..to).filter(|&at| seed_search.line(causes, s(at)).is_some()).collect()
+        };
+        assert_eq!(logged(&one, 0, 200), [1, 6, 16, 36, 76, 136, 196]);
+        assert_eq!(logged(&other, 200, 212), [200, 205]);
+        assert_eq!(logged(&[], 212, 300), [0; 0]);
+    }
+
+    #[test]
+    fn names_without_an_address_are_waited_for() {
+        let seed_search = seed_search(BTreeMap::new());
+        let expected = |addresses: &[SocketAddr], unresolved: &[&str]| {
+            let unresolved = unresolved.iter().copied().map(Into::into).collect();
+            let found = SeedsFound { addresses: addresses.to_vec(), unresolved };
+            seed_search.expected(&found)
+        };
+        let none = Seeds { unresolved: 2, has_names: true, ..Seeds::default() };
+        assert_eq!(expected(&[], &[]), none);
+        let addresses = [at(7)].into();
+        assert_eq!(
+            expected(&[at(7)], &["cache:8"]),
+            Seeds { addresses, unresolved: 1, has_names: true }
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! The background thread that removes expired items, carries out delayed flushes of prefixes,
+//! reports evictions and flushes to watchers, and runs the forecast.
+
+use crate::forecast::Forecaster;
+use crate::statistics::Statistics;
+use crate::statistics::node_report::{find_large_keys, sample_counters};
+use crate::wiring::NodeParts;
+use ringcached_calls::Peers;
+use ringcached_protocol::item::{Timestamp, UriEncoded, Version};
+use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
+use ringcached_replication::Flushes;
+use ringcached_store::Store;
+use ringcached_telemetry::{Clock, Delays, Topic, Watchers};
+use ringcached_wire::Message;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use tracing::{error, info};
+
+/// Maximum items that one step of the crawler visits: well under a millisecond.
+const CRAWL_STEP_ITEMS: u64 = 2_000;
+
+/// Maximum items that the crawler visits per second: a few percent of one core.
+const CRAWL_ITEMS_PER_S: u64 = 200_000;
+
+/// The crawler thread, which ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct CrawlerThread {
+    /// The thread ends when this sender is dropped.
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// Rounds per second. Many short rounds disturb requests less than a long one.
+const ROUNDS_PER_S: u32 = 10;
+
+/// Rounds between two searches for large values.
+const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
+
+impl CrawlerThread {
+    pub(crate) fn start(node: &NodeParts) -> io::Result<Self> {
+        let (stop, stop_signal) = mpsc::channel();
+        let crawler = Crawler {
+            forecaster: Forecaster::new(node),
+            announced: AnnouncedFlushes::default(),
+            has_logged_eviction: false,
+            rounds: 0,
+            store: Arc::clone(&node.replication.store),
+            clock: Arc::clone(&node.replication.clock),
+            flushes: Arc::clone(&node.replication.flushes),
+            peers: Arc::clone(&node.replication.peers),
+            watch: Arc::clone(&node.replication.telemetry.watch),
+            delays: Arc::clone(&node.replication.telemetry.delays),
+            statistics: Arc::clone(&node.statistics),
+        };
+        let thread = thread::Builder::new()
+            .name("crawler".to_owned())
+            .spawn(move || crawler.run(&stop_signal))?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+struct Crawler {
+    forecaster: Forecaster,
+    announced: AnnouncedFlushes,
+    has_logged_eviction: bool,
+    /// Since the last search for large values.
+    rounds: u32,
+    store: Arc<Store>,
+    clock: Arc<Clock>,
+    flushes: Arc<Flushes>,
+    peers: Arc<Peers>,
+    watch: Arc<Watchers>,
+    delays: Arc<Delays>,
+    statistics: Arc<Statistics>,
+}
+
+impl Crawler {
+    fn run(mut self, stop_signal: &mpsc::Receiver<()>) {
+        let pause = Duration::from_secs(1) / ROUNDS_PER_S;
+        let mut due = self.clock.now() + pause;
+        while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
+            let now = self.clock.now();
+            self.delays.note_timer(now.since(due), now);
+            // The panic was already reported. The thread must go on, or expired items would stay.
+            if catch_unwind(AssertUnwindSafe(|| self.round(now))).is_err() {
+                error!("the crawler panicked, and is carrying on");
+            }
+            self.rounds = (self.rounds + 1) % ROUNDS_PER_SEARCH;
+            due = self.clock.now() + pause;
+        }
+    }
+
+    fn round(&mut self, now: Timestamp) {
+        self.flushes.run_due(now);
+        remove_expired(&self.store, now);
+        self.report_evictions(now);
+        self.announced.catch_up(&self.store, &self.watch, now);
+        if self.rounds.is_multiple_of(ROUNDS_PER_S) {
+            self.watch.announce(ChangeNotice::None, now);
+        }
+        if !self.has_logged_eviction && self.store.stats().evicted > 0 {
+            self.has_logged_eviction = true;
+            info!("memory is full: the least used items will be evicted from now on");
+        }
+        sample_counters(&self.statistics);
+        if self.rounds == 0 {
+            find_large_keys(&self.statistics, now);
+        }
+        for (node, batch) in self.forecaster.round(now) {
+            self.peers.tell(node, &Message::SampledAccesses(batch.to_message()));
+        }
+    }
+
+    /// Reports the items that were evicted since the last call to watchers.
+    fn report_evictions(&self, now: Timestamp) {
+        let wanted = self.watch.wants(Topic::Evictions);
+        for evicted in self.store.take_evicted(wanted) {
+            let key = UriEncoded(&evicted.key);
+            let meta = &evicted.meta;
+            let size = evicted.memory;
+            let fetched = if meta.fetched { "yes" } else { "no" };
+            let ttl = meta.expiry.left_s(now).map_or(-1, i64::from);
+            let idle = meta.idle_s(now);
+            let text = format_args!(
+                "type=eviction key={key} fetch={fetched} ttl={ttl} la={idle} clsid=1 size={size}"
+            );
+            self.watch.publish(Topic::Evictions, now, text);
+        }
+    }
+}
+
+/// The flushes that clients with copies of items have been told of.
+#[derive(Default)]
+struct AnnouncedFlushes {
+    floor: Version,
+    prefix_flushes: u64,
+}
+
+impl AnnouncedFlushes {
+    fn catch_up(&mut self, store: &Store, watch: &Watchers, now: Timestamp) {
+        let latest = Self { floor: store.flush_floor(now), prefix_flushes: store.prefix_flushes() };
+        if latest.floor > self.floor {
+            watch.announce(ChangeNotice::All, now);
+        } else if latest.prefix_flushes > self.prefix_flushes {
+            store.prefix_floors_since(self.prefix_flushes, &mut |prefix, _| {
+                watch.announce(ChangeNotice::Prefix(PrefixBucket::of(prefix)), now);
+            });
+        }
+        *self = latest;
+    }
+}
+
+/// Runs one round in small steps, and yields the core between them.
+fn remove_expired(store: &Store, now: Timestamp) {
+    let steps = CRAWL_ITEMS_PER_S / u64::from(ROUNDS_PER_S) / CRAWL_STEP_ITEMS;
+    for _ in 0..steps {
+        if store.crawl(now, CRAWL_STEP_ITEMS).looked_at < CRAWL_STEP_ITEMS {
+            break;
+        }
+        thread::yield_now();
+    }
+}
+
+impl Drop for CrawlerThread {
+    fn drop(&mut self) {
+        self.stop = None;
+        if let Some(thread) = self.thread.take() {
+            // The outcome of the thread does not matter.
+            let _ = thread.join();
+        }
+    }
+}

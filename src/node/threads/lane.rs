@@ -1,0 +1,122 @@
+//! The lane of a worker: its own QUIC endpoint for links to other nodes. It handles the requests of
+//! other nodes, and their replies to this worker's clients, on the worker's own thread.
+
+use crate::shutdown::Shutdown;
+use crate::threads::link_log::LinkLog;
+use crate::wiring::NodeParts;
+use bytes::Bytes;
+use ringcached_links::{Lane, Link, LinkRefusal, PeerHandler};
+use ringcached_replication::{InvalidMessage, PeerServer, Served, Worker};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::{REFUSED_CONNECTION, RefusalLog, now};
+use ringcached_wire::Message;
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::Notify;
+use tracing::error;
+
+/// Takes the frames of one lane: replies go to the thread's calls, and the rest to its server.
+pub(super) struct LaneHandler {
+    server: RefCell<PeerServer>,
+    has_ready_jobs: Arc<Notify>,
+    worker: Rc<Worker>,
+    refusals: Arc<RefusalLog>,
+    link_log: LinkLog,
+    shutdown: Arc<Shutdown>,
+}
+
+impl LaneHandler {
+    pub(super) fn new(node: &NodeParts, worker: &Rc<Worker>) -> Self {
+        let has_ready_jobs = Arc::new(Notify::new());
+        let ready = Arc::clone(&has_ready_jobs);
+        let inspector = Arc::clone(&node.statistics);
+        let server =
+            PeerServer::new(&node.replication, worker, inspector, move || ready.notify_one());
+        Self {
+            server: server.into(),
+            has_ready_jobs,
+            worker: Rc::clone(worker),
+            refusals: Arc::clone(&node.refusals),
+            link_log: node.link_log.clone(),
+            shutdown: Arc::clone(&node.shutdown),
+        }
+    }
+
+    /// Serves the links of a lane until the control thread ends it. The caller runs the worker's timers.
+    pub(super) async fn serve(self, lane: Lane) {
+        let _guard = self.shutdown.on_panic();
+        let handler = Rc::new(self);
+        let finish = async {
+            loop {
+                handler.has_ready_jobs.notified().await;
+                handler.server.borrow_mut().finish_jobs();
+            }
+        };
+        let ended = tokio::select! {
+            ended = lane.run(Rc::clone(&handler) as Rc<dyn PeerHandler>) => ended,
+            never = finish => never,
+        };
+        if let Err(error) = ended {
+            // The control thread accepts the connections of this lane instead.
+            error!("worker {} cannot listen for other nodes: {error}", handler.worker.number());
+        }
+    }
+
+    /// `shared` is the same frame, if its large values can be kept without a copy.
+    fn receive(&self, link: &Arc<Link>, frame: &[u8], shared: Option<&Bytes>) {
+        let served = match &Message::decode(frame) {
+            Ok(message) if self.worker.rpc().take_reply(link, message, shared, now) => return,
+            Ok(message) => self.server.borrow_mut().serve(link, message),
+            Err(_) => Err(InvalidMessage),
+        };
+        match served {
+            Ok(Served::Done) => {}
+            Ok(Served::LeftToController) => {
+                link.end("it sent a cluster message on a link that is only for requests")
+            }
+            Err(InvalidMessage) => link.end("it sent an invalid message"),
+        }
+    }
+}
+
+impl PeerHandler for LaneHandler {
+    fn linked(&self, link: Arc<Link>) {
+        self.worker.rpc().peers().linked(&link);
+    }
+
+    fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
+        self.receive(link, frame, None);
+    }
+
+    fn large_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.worker.store().value_buffer(bytes)
+    }
+
+    fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
+        // The buffer returns to the store once the last of its values has been sent on.
+        let frame = Bytes::from_owner(self.worker.store().share(frame));
+        self.receive(link, &frame, Some(&frame));
+    }
+
+    fn idle(&self, _link: &Arc<Link>) {
+        self.server.borrow_mut().finish_jobs();
+    }
+
+    fn partial_frame(&self, link: &Arc<Link>) {
+        self.worker.rpc().note_progress(link, now());
+    }
+
+    fn unlinked(&self, link: &Arc<Link>) {
+        self.worker.rpc().peers().unlinked(link);
+    }
+
+    fn refused(&self, addr: SocketAddr, refusal: &LinkRefusal) {
+        self.refusals.warn(REFUSED_CONNECTION, addr, &refusal.to_string(), now());
+    }
+
+    fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
+        self.link_log.log_failed_connection(node, addr, why)
+    }
+}

@@ -1,0 +1,20 @@
+//! The threads of a node: their event loops, timers and sockets.
+
+pub(crate) mod control;
+pub(crate) mod crawler;
+pub(crate) mod lane;
+pub(crate) mod link_log;
+pub(crate) mod priority;
+pub(crate) mod transfer;
+pub(crate) mod worker;
+
+use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};
+use std::sync::Arc;
+
+/// Sends the heartbeats of the calling thread. Spawn it on that thread's event loop.
+async fn keep_beating(heartbeats: Arc<Heartbeats>, thread: usize) {
+    loop {
+        heartbeats.beat(thread, now());
+        tokio::time::sleep(HEARTBEAT_PERIOD).await;
+    }
+}

@@ -1,0 +1,61 @@
+//! A worker thread: it serves its clients' connections, and other nodes' requests on its lane.
+
+use crate::threads::lane::LaneHandler;
+use crate::wiring::NodeParts;
+use ringcached_connections::{ConnectionRecord, HandlerFactory};
+use ringcached_frontend::{Session, ThreadFrontEnd};
+use ringcached_links::Lane;
+use ringcached_replication::Worker;
+use ringcached_telemetry::{Heartbeats, now};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+use tokio::task::spawn_local;
+
+/// Creates the sessions of one worker, and runs its timers and its lane beside them.
+pub(crate) struct SessionFactory {
+    front_end: Rc<ThreadFrontEnd>,
+    worker: Rc<Worker>,
+    heartbeats: Arc<Heartbeats>,
+    lane: Option<(oneshot::Receiver<Lane>, LaneHandler)>,
+}
+
+impl SessionFactory {
+    pub(crate) fn new(
+        node: &NodeParts,
+        thread: usize,
+        lane: Option<oneshot::Receiver<Lane>>,
+    ) -> Self {
+        let worker = node.worker(thread);
+        Self {
+            front_end: node.front_end.on_thread(Rc::clone(&worker)),
+            heartbeats: Arc::clone(&node.replication.telemetry.heartbeats),
+            lane: lane.map(|lane| (lane, LaneHandler::new(node, &worker))),
+            worker,
+        }
+    }
+}
+
+impl HandlerFactory for SessionFactory {
+    type Handler = Session;
+
+    fn create(&mut self, record: &Arc<ConnectionRecord>) -> Session {
+        Session::new(&self.front_end, Some(record))
+    }
+
+    fn background_task(&mut self) -> Pin<Box<dyn Future<Output = ()>>> {
+        let lane = self.lane.take();
+        let heartbeats = super::keep_beating(Arc::clone(&self.heartbeats), self.worker.number());
+        let timers = Rc::clone(self.worker.rpc().timers());
+        Box::pin(async move {
+            spawn_local(async move { timers.run(now).await });
+            spawn_local(heartbeats);
+            let Some((lane, handler)) = lane else { return };
+            // The sender is dropped if the node ends before another node joins it.
+            if let Ok(lane) = lane.await {
+                handler.serve(lane).await;
+            }
+        })
+    }
+}

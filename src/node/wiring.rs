@@ -1,0 +1,209 @@
+//! Builds the parts of a node, from the store up to the front end.
+
+use crate::commands::Commands;
+use crate::settings::Settings;
+use crate::shutdown::Shutdown;
+use crate::statistics::Statistics;
+use crate::statistics::connections::ConnectionLines;
+use crate::threads::link_log::LinkLog;
+use ringcached_access::{RateLimits, Rights};
+use ringcached_cluster::NodeInfo;
+use ringcached_cluster::epochs::EpochReport;
+use ringcached_connections::Budget;
+use ringcached_control::{ControlParts, Controller, ControllerConfig};
+use ringcached_frontend::{FrontEnd, Session, SessionSettings};
+use ringcached_replication::{ReplicationConfig, ReplicationParts, SharedView, Worker, WriteAck};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::{
+    Clock, Log, RefusalLog, TelemetryConfig, TelemetryParts, Threads, Verbosity,
+};
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Minimum memory for requests and replies in progress. It covers some tens of clients that send
+/// items of a megabyte at once, or read them slowly.
+pub(crate) const BUFFERS_BYTES_MIN: u64 = 64 << 20;
+
+/// What a node gets from the server around it. By default it has no sockets, and cannot be joined.
+pub struct NodeHost {
+    /// Set if other nodes can join this one.
+    pub(crate) write_ack: Option<WriteAck>,
+    /// The memory for requests and replies in progress.
+    pub(crate) buffers: Arc<Budget>,
+    pub(crate) connections: Option<ConnectionLines>,
+    pub(crate) listener_rights: Vec<(String, Arc<Rights>)>,
+    /// Host name, address and port at which clients find this node, as `config get cluster` writes
+    /// them.
+    pub(crate) address: Option<String>,
+    pub(crate) log: Option<Arc<Log>>,
+    pub(crate) shutdown: Arc<Shutdown>,
+}
+
+impl NodeHost {
+    /// For a node whose links are made by the caller.
+    pub fn in_cluster(write_ack: WriteAck) -> Self {
+        Self { write_ack: Some(write_ack), ..Self::default() }
+    }
+}
+
+impl Default for NodeHost {
+    fn default() -> Self {
+        Self {
+            write_ack: None,
+            buffers: Budget::new(BUFFERS_BYTES_MIN as usize),
+            connections: None,
+            listener_rights: Vec::new(),
+            address: None,
+            log: None,
+            shutdown: Arc::new(Shutdown::new(|_| {})),
+        }
+    }
+}
+
+/// The parts of a node. This list is for wiring only: the server and its threads hand each part what
+/// it uses from it, and no part keeps the list.
+pub struct NodeParts {
+    /// The items and their copies.
+    pub replication: Arc<ReplicationParts>,
+    /// What the controller shares with other threads.
+    pub control: ControlParts,
+    pub(crate) front_end: FrontEnd,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) statistics: Arc<Statistics>,
+    pub(crate) verbosity: Arc<Verbosity>,
+    pub(crate) rates: Arc<RateLimits>,
+    pub(crate) refusals: Arc<RefusalLog>,
+    pub(crate) link_log: LinkLog,
+    pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) is_joinable: bool,
+}
+
+impl NodeParts {
+    /// Builds the node `me` around a store and its first view.
+    pub fn new(
+        me: NodeId,
+        settings: Settings,
+        store: Store,
+        view: SharedView,
+        clock: Clock,
+        host: &NodeHost,
+    ) -> Self {
+        let config = replication_config(me, &settings, host.write_ack.unwrap_or_default());
+        let telemetry = TelemetryConfig {
+            prefix_delimiter: settings.prefix_delimiter,
+            counts_prefixes: settings.detail_enabled,
+            slow_request_ms: settings.slow_request_ms,
+        };
+        let telemetry = TelemetryParts::new(config.threads, telemetry);
+        let replication =
+            ReplicationParts::new(config, store, view, clock, telemetry, Arc::clone(&host.buffers));
+        let control = ControlParts::new(&replication, settings.cluster_options().settings());
+
+        let settings = Arc::new(settings);
+        let verbosity = Arc::new(Verbosity::new(settings.verbosity, host.log.clone()));
+        let rates = Arc::new(RateLimits::new(settings.rate_limits));
+        let refusals = Arc::default();
+        let statistics = Arc::new(Statistics::new(
+            &replication,
+            &control,
+            host,
+            &settings,
+            &verbosity,
+            &rates,
+            &refusals,
+        ));
+        let connections = host.connections.as_ref();
+        let commands = Commands {
+            statistics: Arc::clone(&statistics),
+            verbosity: Arc::clone(&verbosity),
+            memory: Arc::clone(&replication.memory),
+            shutdown: Arc::clone(&host.shutdown),
+            tls: connections.and_then(|connections| connections.tls.clone()),
+            peer_certificates: connections.and_then(|connections| connections.peers.clone()),
+        };
+        Self {
+            front_end: FrontEnd::new(
+                session_settings(&settings, host),
+                &rates,
+                &replication,
+                Arc::new(commands),
+            ),
+            link_log: LinkLog::new(&replication.overviews, &refusals),
+            shutdown: Arc::clone(&host.shutdown),
+            is_joinable: host.write_ack.is_some(),
+            replication: Arc::new(replication),
+            control,
+            settings,
+            statistics,
+            verbosity,
+            rates,
+            refusals,
+        }
+    }
+
+    /// Creates the worker of the calling thread, which has this number.
+    pub fn worker(&self, thread: usize) -> Rc<Worker> {
+        Worker::new(&self.replication, thread)
+    }
+
+    /// Creates a session without a socket, on a worker of its own.
+    pub fn session(&self, thread: usize) -> Session {
+        Session::new(&self.front_end.on_thread(self.worker(thread)), None)
+    }
+
+    /// Creates the controller on the calling thread. The `saved` epochs are those of a warm file.
+    pub fn controller(
+        &self,
+        config: ControllerConfig,
+        info: NodeInfo,
+        saved: Option<EpochReport>,
+        thread: usize,
+    ) -> Controller {
+        let inspector = Arc::clone(&self.statistics);
+        Controller::new(
+            config,
+            info,
+            saved,
+            &self.replication,
+            &self.control,
+            self.worker(thread),
+            inspector,
+        )
+    }
+}
+
+impl fmt::Debug for NodeParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeParts").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
+
+fn replication_config(me: NodeId, settings: &Settings, write_ack: WriteAck) -> ReplicationConfig {
+    ReplicationConfig {
+        me,
+        threads: Threads::with_workers(settings.threads),
+        write_ack,
+        read_from: settings.read_from,
+        deadline_ms: settings.deadline_ms,
+        move_limit: settings.move_limit,
+        memory_bytes: settings.memory_bytes,
+        evicts: settings.evict,
+        namespaces: settings.namespaces.clone(),
+    }
+}
+
+fn session_settings(settings: &Settings, host: &NodeHost) -> SessionSettings {
+    SessionSettings {
+        binding: settings.binding,
+        users: settings.users.clone(),
+        item_bytes_max: settings.item_bytes_max,
+        cas_enabled: settings.cas_enabled,
+        flush_enabled: settings.flush_enabled,
+        dump_enabled: settings.dump_enabled,
+        watch_enabled: settings.watch_enabled,
+        shutdown_enabled: settings.shutdown_enabled,
+        listener_rights: host.listener_rights.clone(),
+    }
+}

@@ -1,0 +1,180 @@
+//! The remotes of a cluster, as its operator has described them.
+
+use ringcached_access::KeyPrefixes;
+use ringcached_client::ClientBuilder;
+use ringcached_wire::KeyChange;
+use std::sync::Arc;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The default limit of a queue. It holds about 700,000 keys of ordinary length.
+pub const QUEUE_BYTES: usize = 64 << 20;
+
+/// The other caches that a cluster keeps from serving stale values. All its nodes need the same ones.
+#[derive(Clone, Debug)]
+pub struct RemotesConfig {
+    /// The name by which other regions know this one.
+    pub region: Option<String>,
+    /// The bytes of undelivered invalidations, for one target, at which a flush replaces them.
+    pub queue_bytes: usize,
+    /// The remotes.
+    pub remotes: Vec<Remote>,
+}
+
+/// Another cache.
+#[derive(Clone, Debug)]
+pub struct Remote {
+    /// Its name. That of a region is the one that it gives itself.
+    pub name: String,
+    /// Its servers, each as `host:port`.
+    pub servers: Vec<String>,
+    /// The TLS settings and the login.
+    pub access: ClientBuilder,
+    /// What it is to this cluster.
+    pub kind: RemoteKind,
+}
+
+/// What a remote is to this cluster.
+#[derive(Clone, Debug)]
+pub enum RemoteKind {
+    /// The servers that the clients used before. Any of them may have a key, so each is told of every
+    /// change.
+    Fleet {
+        /// If set, they are asked for the keys that this cluster lacks, and have this long to answer.
+        read_through: Option<Duration>,
+    },
+    /// A cluster with clients of its own. Any of its servers will do.
+    Region {
+        /// The keys that the two regions invalidate for each other.
+        prefixes: KeyPrefixes,
+        /// The changes that this region passes on.
+        invalidate_on: InvalidateOn,
+        /// How far it may fall behind before this cluster drops those keys.
+        max_lag: Option<Duration>,
+    },
+}
+
+/// The changes that invalidate a key in another region. Refills must not, or two regions would take
+/// the key from each other for ever.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InvalidateOn {
+    /// Only deletes.
+    #[default]
+    Deletes,
+    /// Also the writes that replace a value by another one.
+    Overwrites,
+    /// Also all other writes, except for `add` and those that follow a won recache.
+    Writes,
+}
+
+/// What has a queue and a connection of its own: a region, or one server of a fleet.
+#[derive(Clone, Debug)]
+pub struct RemoteTarget {
+    id: u64,
+    remote: Arc<Remote>,
+    /// Its position among the servers of a fleet.
+    server: Option<usize>,
+}
+
+impl Default for RemotesConfig {
+    fn default() -> Self {
+        Self { region: None, queue_bytes: QUEUE_BYTES, remotes: Vec::new() }
+    }
+}
+
+impl RemotesConfig {
+    /// The number of regions, and of servers in fleets.
+    #[must_use]
+    pub fn target_count(&self) -> usize {
+        self.targets().len()
+    }
+
+    pub fn targets(&self) -> Vec<RemoteTarget> {
+        let mut targets = Vec::new();
+        for remote in self.remotes.iter().cloned().map(Arc::new) {
+            let target = |name: &str, server| RemoteTarget {
+                id: RemoteTarget::id_of(name.as_bytes()),
+                remote: Arc::clone(&remote),
+                server,
+            };
+            match remote.kind {
+                RemoteKind::Region { .. } => targets.push(target(&remote.name, None)),
+                RemoteKind::Fleet { .. } => {
+                    let servers = remote.servers.iter().enumerate();
+                    targets.extend(servers.map(|(at, server)| target(server, Some(at))));
+                }
+            }
+        }
+        targets
+    }
+}
+
+impl RemoteTarget {
+    /// The ID of the region with this name, or of the fleet's server with this address.
+    pub fn id_of(name: &[u8]) -> u64 {
+        xxh3_64(name)
+    }
+
+    /// What the nodes of this cluster call it among themselves.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// Its address, if it is a server of a fleet.
+    pub fn fleet_server(&self) -> Option<&str> {
+        self.server.map(|at| &*self.remote.servers[at])
+    }
+
+    /// The addresses at which it can be reached.
+    pub fn servers(&self) -> &[String] {
+        self.server.map_or(&self.remote.servers, |at| &self.remote.servers[at..=at])
+    }
+
+    /// The keys that it is told about.
+    pub fn prefixes(&self) -> &KeyPrefixes {
+        match &self.remote.kind {
+            RemoteKind::Region { prefixes, .. } => prefixes,
+            RemoteKind::Fleet { .. } => &KeyPrefixes::ALL,
+        }
+    }
+
+    /// Whether it is told of a change. No key means all of them.
+    pub fn wants(&self, key: Option<&[u8]>, change: KeyChange) -> bool {
+        let last = match self.remote.kind {
+            RemoteKind::Fleet { .. } => KeyChange::FromRemote,
+            RemoteKind::Region { invalidate_on: InvalidateOn::Deletes, .. } => KeyChange::Delete,
+            RemoteKind::Region { invalidate_on: InvalidateOn::Overwrites, .. } => {
+                KeyChange::Overwrite
+            }
+            RemoteKind::Region { invalidate_on: InvalidateOn::Writes, .. } => KeyChange::Write,
+        };
+        let is_shared = |key| {
+            self.prefixes().cover(key)
+                || change.is_of_prefix() && self.prefixes().within(key).next().is_some()
+        };
+        change.of_each_key() <= last && key.is_none_or(is_shared)
+    }
+
+    /// Whether it is told of some writes, but not of all.
+    pub fn tells_writes_apart(&self) -> bool {
+        self.wants(None, KeyChange::Overwrite) && !self.wants(None, KeyChange::Other)
+    }
+
+    pub fn read_through(&self) -> Option<Duration> {
+        match self.remote.kind {
+            RemoteKind::Fleet { read_through } => read_through,
+            RemoteKind::Region { .. } => None,
+        }
+    }
+
+    pub(crate) fn max_lag(&self) -> Option<Duration> {
+        match self.remote.kind {
+            RemoteKind::Region { max_lag, .. } => max_lag,
+            RemoteKind::Fleet { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! The other caches that this cluster keeps from serving stale values: the fleet that it replaces, and
+//! the clusters of other regions.
+//!
+//! This module has the state that all threads share. Workers add to the [`RemoteOutbox`], and never wait for
+//! a remote unless they look up a miss there. The connections belong to [`crate::relay`].
+
+mod backlog;
+pub(crate) mod config;
+mod history;
+mod inbound;
+pub(crate) mod lookup;
+mod outbox;
+mod peer_outbox;
+#[cfg(test)]
+mod tests;
+
+pub use backlog::Invalidation;
+pub use config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemoteTarget, RemotesConfig};
+pub use inbound::StaleReason;
+pub use lookup::{LookupSource, look_up};
+pub use outbox::{ClusterFacts, OutboxEvent};
+
+use outbox::{ClusterProgress, RemoteOutbox};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::memcache::text::RegionHeartbeat;
+use ringcached_report::RemoteReport;
+use ringcached_ring::NodeId;
+use ringcached_sync::{Locked, Published};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
+use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+
+/// A write gets its version a moment before it is queued, and the clocks of nodes differ a little.
+const CLOCK_SLACK: Duration = Duration::from_secs(1);
+
+/// The memory for values that were looked up, and are not stored yet.
+const LOOKUP_BYTES_MAX: usize = 256 << 20;
+
+/// The remotes of this node. All times are by the cluster's clock of versions.
+#[derive(Debug)]
+pub struct Remotes {
+    has_targets: AtomicBool,
+    tells_writes_apart: AtomicBool,
+    reads_through: AtomicBool,
+    state: Mutex<RemotesState>,
+    /// Wakes the senders.
+    queued: Notify,
+    /// Has the other nodes told of the outbox at once.
+    report_due: Notify,
+    sources: Published<Vec<Arc<LookupSource>>>,
+    lookup_memory: Semaphore,
+}
+
+#[derive(Debug)]
+struct RemotesState {
+    outbox: RemoteOutbox,
+    region: Option<String>,
+    is_sender_idle: bool,
+    /// When a delayed `flush_all` takes effect.
+    flush_at: Option<Timestamp>,
+    /// What has happened since the last tick.
+    events: Vec<OutboxEvent>,
+}
+
+impl RemotesState {
+    fn queue_due_flush(&mut self, now: Timestamp) {
+        if self.flush_at.take_if(|at| *at <= now).is_some() {
+            self.outbox.push(None, KeyChange::Delete, now);
+        }
+    }
+}
+
+impl Remotes {
+    pub fn new(started: Timestamp) -> Self {
+        Self {
+            has_targets: AtomicBool::new(false),
+            tells_writes_apart: AtomicBool::new(false),
+            reads_through: AtomicBool::new(false),
+            state: Mutex::new(RemotesState {
+                outbox: RemoteOutbox::new(started),
+                region: None,
+                is_sender_idle: false,
+                flush_at: None,
+                events: Vec::new(),
+            }),
+            queued: Notify::new(),
+            report_due: Notify::new(),
+            sources: Published::default(),
+            lookup_memory: Semaphore::new(LOOKUP_BYTES_MAX),
+        }
+    }
+
+    /// Replaces the remotes. Those that stay keep their backlog.
+    pub fn configure(&self, config: &RemotesConfig, now: Timestamp) {
+        let mut state = self.state.locked();
+        state.outbox.configure(config, now);
+        state.region.clone_from(&config.region);
+        let set = |flag: &AtomicBool, is_meant: fn(&RemoteTarget) -> bool| {
+            flag.store(state.outbox.targets().any(is_meant), Ordering::Release);
+        };
+        set(&self.has_targets, |_| true);
+        set(&self.tells_writes_apart, RemoteTarget::tells_writes_apart);
+        set(&self.reads_through, |target| target.read_through().is_some());
+    }
+
+    #[inline]
+    pub fn has_targets(&self) -> bool {
+        self.has_targets.load(Ordering::Relaxed)
+    }
+
+    /// Whether it matters what a write replaces.
+    pub fn tells_writes_apart(&self) -> bool {
+        self.tells_writes_apart.load(Ordering::Relaxed)
+    }
+
+    /// Whether keys without an item are looked up in a fleet.
+    #[inline]
+    pub fn reads_through(&self) -> bool {
+        self.reads_through.load(Ordering::Relaxed)
+    }
+
+    pub fn targets(&self) -> Vec<RemoteTarget> {
+        self.state.locked().outbox.targets().cloned().collect()
+    }
+
+    /// The name of this region.
+    pub fn region(&self) -> Option<String> {
+        self.state.locked().region.clone()
+    }
+
+    // Changes.
+
+    /// Queues a change that this node has made as the primary. Returns what its replicas have to keep.
+    pub fn queue(&self, key: &[u8], change: KeyChange, now: Timestamp) -> Option<QueuedChange> {
+        let mut state = self.state.locked();
+        let queued = state.outbox.push(Some(key), change, now)?;
+        let is_sender_idle = mem::take(&mut state.is_sender_idle);
+        drop(state);
+        if is_sender_idle {
+            self.queued.notify_waiters();
+        }
+        Some(queued)
+    }
+
+    /// Queues a client's `flush_all` once it takes effect. It replaces one that is still to come.
+    pub fn queue_flush(&self, at: Timestamp, now: Timestamp) {
+        if self.has_targets() {
+            let mut state = self.state.locked();
+            state.queue_due_flush(now);
+            state.flush_at = Some(at);
+            state.queue_due_flush(now);
+            self.report_due.notify_one();
+        }
+    }
+
+    /// Notes that all items were dropped for the sake of another cluster. The fleet may have them too.
+    pub fn queue_drop(&self, now: Timestamp) {
+        self.state.locked().outbox.push(None, KeyChange::FromRemote, now);
+        self.queued.notify_waiters();
+    }
+
+    /// Keeps the entry that came with a copy.
+    pub fn keep(&self, from: NodeId, key: &[u8], queued: QueuedChange, now: Timestamp) {
+        if self.has_targets() {
+            self.state.locked().outbox.keep(from, key, queued, now);
+        }
+    }
+
+    // Delivery.
+
+    /// What to send to a target after the entry with number `sent`. If there is nothing, this waits
+    /// until there may be, and returns nothing.
+    pub async fn next_batch(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
+        let queued = self.queued.notified();
+        let batch = {
+            let mut state = self.state.locked();
+            let batch = state.outbox.batch_after(target, sent, keys_max);
+            state.is_sender_idle |= batch.is_empty();
+            batch
+        };
+        if batch.is_empty() {
+            queued.await;
+        }
+        batch
+    }
+
+    /// Notes that a target has executed a batch, and all before it.
+    pub fn acknowledge(&self, target: u64, last: &Invalidation) {
+        self.state.locked().outbox.acknowledge(target, last);
+    }
+
+    /// Notes why a target cannot be reached, or that it can. Returns the previous reason.
+    pub fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
+        self.state.locked().outbox.set_error(target, error)
+    }
+
+    pub fn is_delivered(&self) -> bool {
+        self.state.locked().outbox.is_empty()
+    }
+
+    // The other nodes, and the other regions.
+
+    /// Waits until the next report should go out ahead of its time.
+    pub async fn report_due(&self) {
+        self.report_due.notified().await;
+    }
+
+    /// Does what is due, and returns what the caller has to do.
+    pub fn tick(&self, cluster: ClusterFacts, now: Timestamp) -> Vec<OutboxEvent> {
+        let mut state = self.state.locked();
+        state.queue_due_flush(now);
+        let mut events = mem::take(&mut state.events);
+        events.extend(state.outbox.tick(cluster, now));
+        self.queued.notify_waiters();
+        events
+    }
+
+    /// What this node tells the others of its outbox.
+    pub fn report(&self, now: Timestamp) -> OutboxReport {
+        self.state.locked().outbox.report(now)
+    }
+
+    pub fn note_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
+        if self.has_targets() {
+            let mut state = self.state.locked();
+            let events = state.outbox.note_report(from, report, now);
+            state.events.extend(events);
+        }
+    }
+
+    /// The words of `remote hello` that tell a region how far this cluster has got, if this node knows.
+    pub fn heartbeat(&self, target: u64, now: Timestamp) -> Option<String> {
+        let ClusterProgress { current_until, history } = self.progress(target, now)?;
+        Some(format!("{} {} {}", self.region()?, now.since(current_until).as_millis(), history?))
+    }
+
+    fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
+        self.state.locked().outbox.progress(target, now)
+    }
+
+    pub fn note_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
+        let current_until = now - Duration::from_millis(heartbeat.lag_ms);
+        let region = RemoteTarget::id_of(heartbeat.name);
+        let outbox = &mut self.state.locked().outbox;
+        outbox.note_heartbeat(region, current_until, heartbeat.history);
+    }
+
+    pub fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
+        self.state.locked().outbox.reports(now)
+    }
+
+    // Stops and restarts.
+
+    /// Does what [`RemoteOutbox::close`] does, and returns the possible heirs.
+    pub fn close(&self, live: &[NodeId], now: Timestamp) -> Vec<NodeId> {
+        let mut state = self.state.locked();
+        state.queue_due_flush(now);
+        let events = state.outbox.close(live, now);
+        state.events.extend(events);
+        self.report_due.notify_one();
+        state.outbox.heirs(now)
+    }
+
+    /// The next entries for an heir, and the number of the last one.
+    pub fn next_portion(&self) -> Option<(OutboxEntries, u64)> {
+        self.state.locked().outbox.portions().next()
+    }
+
+    /// See [`RemoteOutbox::release`].
+    pub fn release(&self, target: u64, last: u64) {
+        self.state.locked().outbox.release(target, last);
+    }
+
+    /// See [`RemoteOutbox::inherit`].
+    pub fn inherit(&self, portion: &OutboxEntries, now: Timestamp) -> bool {
+        let is_taken = self.state.locked().outbox.inherit(portion, now);
+        self.report_due.notify_one();
+        is_taken
+    }
+
+    /// The outbox for a warm file. None without remotes.
+    pub fn save(&self, now: Timestamp) -> Option<SavedOutbox> {
+        self.has_targets().then(|| self.state.locked().outbox.save(now))
+    }
+
+    /// Takes over the outbox of the previous process. Call it before [`Self::configure`].
+    pub fn restore(&self, saved: SavedOutbox) {
+        self.state.locked().outbox.restore(saved);
+    }
+
+    // Imports and lookups.
+
+    /// The version that an item has to be imported with if it is read from a target after this call.
+    pub fn import_version(&self, target: u64, now: Timestamp) -> Version {
+        self.progress(target, now).map_or(Version::ZERO, |it| first_version_after(it.current_until))
+    }
+
+    /// Makes a server available for lookups, until the guard is dropped.
+    pub fn add_source(&self, source: &Arc<LookupSource>) -> SourceGuard<'_> {
+        self.sources.update(|sources| sources.push(Arc::clone(source)));
+        SourceGuard { remotes: self, source: Arc::clone(source) }
+    }
+
+    /// The servers that answer lookups in time.
+    pub fn sources(&self) -> Vec<Arc<LookupSource>> {
+        self.sources.load().iter().filter(|source| !source.is_slow()).cloned().collect()
+    }
+
+    /// Reserves memory for values that were looked up, if there is enough.
+    pub fn reserve_lookup_memory(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.lookup_memory.try_acquire_many(bytes.try_into().ok()?).ok()
+    }
+}
+
+/// A version that no write from this time on is below, on any node.
+pub fn first_version_after(time: Timestamp) -> Version {
+    Version::start_of(time - CLOCK_SLACK)
+}
+
+/// Keeps a server available for lookups.
+#[derive(Debug)]
+pub struct SourceGuard<'a> {
+    remotes: &'a Remotes,
+    source: Arc<LookupSource>,
+}
+
+impl Drop for SourceGuard<'_> {
+    fn drop(&mut self) {
+        self.remotes.sources.update(|sources| sources.retain(|it| !Arc::ptr_eq(it, &self.source)));
+    }
+}

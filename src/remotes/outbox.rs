@@ -1,0 +1,529 @@
+//! The invalidations that this node has to deliver, and what it knows of those of the other nodes.
+//! Nothing here reads a clock or sends anything. All times are by the cluster's clock of versions.
+//!
+//! A primary queues each change, and its replicas keep the entry until the primary reports that it is
+//! delivered. If the reports stop, the replicas deliver it. So an entry is on as many nodes as its
+//! item, and is only lost if all of them fail. Where that cannot be ruled out, the target is flushed.
+//!
+//! A node that stops hands its entries over to other nodes, its heirs. Without heirs, it keeps them in
+//! its warm file. Its last report says which it was, so nobody has to guess.
+
+use crate::backlog::{Backlog, Invalidation};
+use crate::config::{RemoteTarget, RemotesConfig};
+use crate::history::OutboxHistory;
+use crate::inbound::{Inbound, StaleReason};
+use crate::peer_outbox::{PeerOutbox, flush_from};
+use ringcached_protocol::item::Timestamp;
+use ringcached_report::RemoteReport;
+use ringcached_ring::NodeId;
+use ringcached_wire::{
+    KeyChange, OutboxEntries, OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
+};
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A node that has not reported for this long has its entries delivered by its replicas. If it was only
+/// slow, some keys are invalidated twice.
+const ADOPT_AFTER: Duration = Duration::from_secs(3);
+
+/// By then, a node that has failed together with it has been noticed too.
+const JUDGE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a target has to be back before it is flushed for a node that has left the ring. If this node
+/// was the one that was cut off, it hears from the others again by then.
+const HEAL_WAIT: Duration = Duration::from_secs(15);
+
+/// This node's queues.
+#[derive(Debug)]
+pub(crate) struct RemoteOutbox {
+    started: Timestamp,
+    queue_bytes: usize,
+    last_number: u64,
+    queues: Vec<TargetQueue>,
+    peers: BTreeMap<NodeId, PeerOutbox>,
+    cluster: ClusterFacts,
+    /// Entries from before this time may be on fewer nodes than the cluster has copies.
+    underreplicated_until: Timestamp,
+    history: OutboxHistory,
+    /// The contents of the warm file, until the targets are known.
+    restored: SavedOutbox,
+    /// Once the node is stopping, its report from before it handed anything over.
+    last_report: Option<OutboxReport>,
+}
+
+/// What the outbox has to know of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterFacts {
+    /// The other nodes that own keys.
+    pub owners: Vec<NodeId>,
+    /// The other nodes that execute writes.
+    pub executing: Vec<NodeId>,
+    pub copies: usize,
+    /// Whether this node serves, and is in touch with a majority. If not, silence proves nothing.
+    pub is_in_touch: bool,
+    /// Whether this node has a lower ID than all others that execute.
+    pub is_first: bool,
+}
+
+#[derive(Debug)]
+struct TargetQueue {
+    target: RemoteTarget,
+    backlog: Backlog,
+    /// When this node was given the target.
+    since: Timestamp,
+    inbound: Inbound,
+    /// Why the last connection failed, until the next one works.
+    error: Option<String>,
+    failed_at: Timestamp,
+    delivered: u64,
+    flushes: u64,
+}
+
+/// Something that the caller has to do, or to tell the operator.
+#[derive(Debug)]
+pub enum OutboxEvent {
+    /// The keys of a region may be stale here, and have to be dropped.
+    DropStale(RemoteTarget, StaleReason),
+    /// A target is going to be flushed, because invalidations for it may have been lost.
+    Lost(RemoteTarget, NodeId),
+}
+
+/// How far all nodes of the cluster have got with a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterProgress {
+    /// The target has all changes from before this time.
+    pub(crate) current_until: Timestamp,
+    /// The ID of the cluster's history. None unless this node has heard all others.
+    pub(crate) history: Option<u64>,
+}
+
+impl RemoteOutbox {
+    pub(crate) fn new(started: Timestamp) -> Self {
+        Self {
+            started,
+            queue_bytes: 0,
+            last_number: 0,
+            queues: Vec::new(),
+            peers: BTreeMap::new(),
+            cluster: ClusterFacts::default(),
+            underreplicated_until: started,
+            history: OutboxHistory::default(),
+            restored: SavedOutbox::default(),
+            last_report: None,
+        }
+    }
+
+    /// Replaces the targets. Those that stay keep their backlog.
+    pub(crate) fn configure(&mut self, config: &RemotesConfig, now: Timestamp) {
+        let mut before = mem::take(&mut self.queues);
+        for target in config.targets() {
+            let kept = before.iter().position(|queue| queue.target.id() == target.id());
+            self.queues.push(match kept {
+                Some(at) => TargetQueue { target, error: None, ..before.swap_remove(at) },
+                None => TargetQueue::new(target, now),
+            });
+        }
+        self.queue_bytes = config.queue_bytes;
+        let restored = mem::take(&mut self.restored);
+        self.merge_inbound(&restored.targets, now);
+        for portion in &restored.backlog {
+            self.inherit(portion, now);
+        }
+        if self.queues.is_empty() {
+            self.peers.clear();
+        }
+    }
+
+    /// Queues a change for the targets that want it. No key means all of them.
+    pub(crate) fn push(
+        &mut self,
+        key: Option<&[u8]>,
+        change: KeyChange,
+        now: Timestamp,
+    ) -> Option<QueuedChange> {
+        let mut queues =
+            self.queues.iter_mut().filter(|it| it.target.wants(key, change)).peekable();
+        queues.peek()?;
+        self.last_number += 1;
+        let number = self.last_number;
+        let entry = Invalidation { number, made: now, change, key: key.map(Arc::from) };
+        for queue in queues {
+            queue.backlog.push(entry.clone(), self.queue_bytes);
+        }
+        Some(QueuedChange { number, change })
+    }
+
+    /// Keeps an entry of another node's outbox.
+    pub(crate) fn keep(&mut self, from: NodeId, key: &[u8], queued: QueuedChange, now: Timestamp) {
+        let QueuedChange { number, change } = queued;
+        let entry = Invalidation { number, made: now, change, key: Some(key.into()) };
+        let peer = self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now));
+        for queue in self.queues.iter().filter(|it| it.target.wants(Some(key), change)) {
+            peer.keep(queue.target.id(), entry.clone(), self.queue_bytes);
+        }
+    }
+
+    // Delivery.
+
+    /// See [`Backlog::batch_after`].
+    pub(crate) fn batch_after(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
+        self.queue(target).map(|it| it.backlog.batch_after(sent, keys_max)).unwrap_or_default()
+    }
+
+    /// Notes that a target has executed a batch, and all before it.
+    pub(crate) fn acknowledge(&mut self, target: u64, last: &Invalidation) {
+        if let Some(queue) = self.queue_mut(target) {
+            queue.delivered += queue.backlog.acknowledge(last.number) as u64;
+            queue.flushes += u64::from(last.key.is_none());
+        }
+    }
+
+    /// Notes why a target cannot be reached, or that it can. Returns the previous reason.
+    pub(crate) fn set_error(&mut self, target: u64, error: Option<String>) -> Option<String> {
+        mem::replace(&mut self.queue_mut(target)?.error, error)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.iter().all(|queue| queue.backlog.len() == 0)
+    }
+
+    // The other nodes.
+
+    pub(crate) fn report(&self, now: Timestamp) -> OutboxReport {
+        if let Some(report) = &self.last_report {
+            return report.clone();
+        }
+        let progress = |queue: &TargetQueue| TargetProgress {
+            target: queue.target.id(),
+            settled: queue.backlog.settled(self.last_number),
+            owes_flush: queue.backlog.owes_flush(),
+            current_until_ms: queue.current_until(now).unix_ms(),
+            ..queue.inbound.progress()
+        };
+        let targets = self.queues.iter().map(progress).collect();
+        OutboxReport {
+            call: None,
+            started_ms: self.started.unix_ms(),
+            state: OutboxState::Open,
+            history: self.history.id(),
+            is_restored: self.history.is_restored(),
+            targets,
+        }
+    }
+
+    pub(crate) fn note_report(
+        &mut self,
+        from: NodeId,
+        report: &OutboxReport,
+        now: Timestamp,
+    ) -> Vec<OutboxEvent> {
+        let mut events = Vec::new();
+        if self.peers.get(&from).is_some_and(|peer| peer.has_restarted(report)) {
+            self.adopt(from);
+            self.judge(from, Ending::Certain, now, &mut events);
+        }
+        self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now)).note_report(report, now);
+        if report.state == OutboxState::HandedOver {
+            self.underreplicated_until = now;
+        }
+        self.history.merge(report.history);
+        self.merge_inbound(&report.targets, now);
+        events
+    }
+
+    fn merge_inbound(&mut self, targets: &[TargetProgress], now: Timestamp) {
+        for progress in targets {
+            if let Some(queue) = self.queue_mut(progress.target) {
+                queue.inbound.merge(progress, now);
+            }
+        }
+    }
+
+    /// Deals with the nodes and regions that have fallen silent. Call it about as often as nodes report.
+    pub(crate) fn tick(&mut self, cluster: ClusterFacts, now: Timestamp) -> Vec<OutboxEvent> {
+        if self.last_report.is_some() {
+            return Vec::new();
+        }
+        for queue in self.queues.iter_mut().filter(|queue| queue.error.is_some()) {
+            queue.failed_at = now;
+        }
+        if cluster.copies > self.cluster.copies {
+            self.underreplicated_until = now;
+        }
+        self.cluster = cluster;
+        for &owner in &self.cluster.owners {
+            let peer = self.peers.entry(owner).or_insert_with(|| PeerOutbox::new(now));
+            if peer.silence(now) >= ADOPT_AFTER {
+                peer.note_absence(now);
+            }
+        }
+        let mut events = Vec::new();
+        let silences: Vec<_> =
+            self.peers.iter().map(|(&node, it)| (node, it.silence(now))).collect();
+        for (node, silence) in silences {
+            if silence >= ADOPT_AFTER {
+                self.adopt(node);
+            }
+            if silence >= JUDGE_AFTER {
+                let is_gone = self.cluster.is_in_touch && !self.cluster.owners.contains(&node);
+                let ending = if is_gone { Ending::Likely } else { Ending::Possible };
+                self.judge(node, ending, now, &mut events);
+            }
+        }
+        self.forget_old_peers(now);
+        self.settle_histories(now);
+        let is_in_touch = self.cluster.is_in_touch;
+        for TargetQueue { target, inbound, .. } in self.queues.iter_mut().filter(|_| is_in_touch) {
+            if let Some(reason) = inbound.take_stale_reason(target.max_lag(), now) {
+                events.push(OutboxEvent::DropStale(target.clone(), reason));
+            }
+        }
+        events
+    }
+
+    /// Decides on the histories that no node knows: that of this cluster, and those of new regions.
+    fn settle_histories(&mut self, now: Timestamp) {
+        let has_reported = |node| self.peers.get(node).is_some_and(PeerOutbox::has_reports);
+        if !self.cluster.is_in_touch || !self.cluster.executing.iter().all(has_reported) {
+            return;
+        }
+        let restored = self.peers_matching(PeerOutbox::is_restored);
+        self.history.try_resume(&restored);
+        if self.cluster.is_first {
+            self.history.try_found(&restored, now);
+        }
+        for queue in &mut self.queues {
+            queue.inbound.accept_first_history();
+        }
+    }
+
+    fn peers_matching(&self, matches: impl Fn(&PeerOutbox) -> bool) -> Vec<NodeId> {
+        self.peers.iter().filter(|(_, peer)| matches(peer)).map(|(&node, _)| node).collect()
+    }
+
+    /// Moves the entries that this node has kept for another one into its own queues.
+    fn adopt(&mut self, node: NodeId) {
+        let entries = self.peers.get_mut(&node).map(PeerOutbox::take_standby).unwrap_or_default();
+        for (target, entry) in entries {
+            self.enqueue_adopted(target, entry);
+        }
+    }
+
+    fn enqueue_adopted(&mut self, target: u64, entry: Invalidation) {
+        self.last_number += 1;
+        let entry = Invalidation { number: self.last_number, ..entry };
+        let bytes_max = self.queue_bytes;
+        if let Some(queue) = self.queue_mut(target) {
+            queue.backlog.adopt(entry, bytes_max);
+        }
+    }
+
+    /// Decides, for each target, whether all entries of a node that is silent were on another one.
+    fn judge(
+        &mut self,
+        node: NodeId,
+        ending: Ending,
+        now: Timestamp,
+        events: &mut Vec<OutboxEvent>,
+    ) {
+        let targets: Vec<RemoteTarget> =
+            self.queues.iter().map(|queue| queue.target.clone()).collect();
+        for target in targets {
+            let Some((peer, queue)) = self.peers.get(&node).zip(self.queue(target.id())) else {
+                continue;
+            };
+            let Some(oldest) = peer.current_until(target.id()) else { continue };
+            let absent =
+                1 + self.peers_absent_since(oldest, node) + usize::from(queue.since >= oldest);
+            let may_have_lost = peer.state() != OutboxState::HandedOver
+                && (absent >= self.cluster.copies || self.underreplicated_until >= oldest);
+            let may_return = match ending {
+                Ending::Certain => false,
+                Ending::Likely => now < queue.failed_at + HEAL_WAIT,
+                Ending::Possible => true,
+            };
+            if may_have_lost && may_return {
+                continue;
+            }
+            if let Some(peer) = self.peers.get_mut(&node) {
+                peer.release(target.id());
+                peer.note_absence(now);
+            }
+            if may_have_lost {
+                self.enqueue_adopted(target.id(), flush_from(oldest));
+                events.push(OutboxEvent::Lost(target, node));
+            }
+        }
+    }
+
+    /// The number of other nodes that may lack an entry from this time on.
+    fn peers_absent_since(&self, time: Timestamp, except: NodeId) -> usize {
+        self.peers.iter().filter(|&(&node, it)| node != except && it.absent_at() >= time).count()
+    }
+
+    /// Forgets the nodes that are gone, once no entry is as old as their absence.
+    fn forget_old_peers(&mut self, now: Timestamp) {
+        let targets = self.queues.iter().map(|queue| queue.target.id());
+        let oldest =
+            targets.filter_map(|target| self.progress(target, now)).map(|it| it.current_until);
+        let oldest = oldest.min().unwrap_or(now);
+        self.peers.retain(|node, peer| {
+            self.cluster.owners.contains(node)
+                || peer.silence(now) < JUDGE_AFTER
+                || peer.has_reports()
+                || peer.absent_at() >= oldest
+        });
+    }
+
+    /// A node that executes writes and does not report on the target may pass none of them on.
+    pub(crate) fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
+        let queue = self.queue(target)?;
+        let has_reported =
+            |node| self.peers.get(node).is_some_and(|peer| peer.current_until(target).is_some());
+        let has_heard_all =
+            self.cluster.is_in_touch && self.cluster.executing.iter().all(has_reported);
+        let own = queue.current_until(now);
+        let own = if has_heard_all { own } else { own.min(queue.since) };
+        let others = self.peers.values().filter_map(|peer| peer.current_until(target));
+        let history = if has_heard_all { self.history.id() } else { None };
+        Some(ClusterProgress { current_until: others.fold(own, Ord::min), history })
+    }
+
+    // Stops and restarts.
+
+    /// Takes no more entries from others. Call it once this node executes nothing any more.
+    pub(crate) fn close(&mut self, live: &[NodeId], now: Timestamp) -> Vec<OutboxEvent> {
+        let mut events = Vec::new();
+        // Nodes that have started since a failure know nothing of it, so it cannot be left to them.
+        for node in self.peers_matching(|peer| peer.state() == OutboxState::Open) {
+            if !live.contains(&node) {
+                self.adopt(node);
+                self.judge(node, Ending::Certain, now, &mut events);
+            }
+        }
+        self.last_report = Some(self.report(now));
+        events
+    }
+
+    /// The nodes that may take over entries.
+    pub(crate) fn heirs(&self, now: Timestamp) -> Vec<NodeId> {
+        self.peers_matching(|peer| {
+            peer.state() == OutboxState::Open && peer.silence(now) < ADOPT_AFTER
+        })
+    }
+
+    /// See [`Backlog::portions`].
+    pub(crate) fn portions(&self) -> impl Iterator<Item = (OutboxEntries, u64)> {
+        self.queues.iter().flat_map(|queue| queue.backlog.portions(queue.target.id()))
+    }
+
+    /// Drops the entries up to a number, because an heir has them.
+    pub(crate) fn release(&mut self, target: u64, last: u64) {
+        if let Some(queue) = self.queue_mut(target) {
+            queue.backlog.acknowledge(last);
+        }
+    }
+
+    /// Takes over entries of a process that stops. Returns whether it did.
+    pub(crate) fn inherit(&mut self, portion: &OutboxEntries, now: Timestamp) -> bool {
+        if self.last_report.is_some() || self.queue(portion.target).is_none() {
+            return false;
+        }
+        for entry in &portion.entries {
+            let made = Timestamp::from_unix_ms(entry.made_ms).min(now);
+            let key = entry.key.as_deref().map(Arc::from);
+            self.enqueue_adopted(
+                portion.target,
+                Invalidation { number: 0, made, change: entry.change, key },
+            );
+        }
+        true
+    }
+
+    pub(crate) fn save(&self, now: Timestamp) -> SavedOutbox {
+        let peers_in =
+            |state| self.peers_matching(|peer| peer.has_reports() && peer.state() == state);
+        SavedOutbox {
+            history: if peers_in(OutboxState::Open).is_empty() { self.history.id() } else { None },
+            keepers: peers_in(OutboxState::Kept).iter().map(|node| node.0).collect(),
+            targets: self.report(now).targets,
+            backlog: self.portions().map(|(portion, _)| portion).collect(),
+        }
+    }
+
+    /// Call it before [`Self::configure`].
+    pub(crate) fn restore(&mut self, saved: SavedOutbox) {
+        self.history = OutboxHistory::restored(&saved);
+        self.restored = saved;
+    }
+
+    // The other regions.
+
+    /// Notes how far a region has got with its invalidations for this cluster.
+    pub(crate) fn note_heartbeat(&mut self, region: u64, current_until: Timestamp, history: u64) {
+        if let Some(queue) = self.queue_mut(region) {
+            queue.inbound.hear(current_until, history);
+        }
+    }
+
+    // Reports for operators.
+
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &RemoteTarget> {
+        self.queues.iter().map(|queue| &queue.target)
+    }
+
+    pub(crate) fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
+        let report = |queue: &TargetQueue| RemoteReport {
+            name: queue.target.remote().name.clone(),
+            server: queue.target.fleet_server().map(str::to_owned),
+            error: queue.error.clone(),
+            backlog: queue.backlog.len() as u64,
+            lag_s: now.since(queue.current_until(now)).as_secs_f64(),
+            owes_flush: queue.backlog.owes_flush(),
+            delivered: queue.delivered,
+            flushes: queue.flushes,
+            inbound_lag_s: queue.inbound.lag(now).as_ref().map(Duration::as_secs_f64),
+            drops: queue.inbound.drops(),
+        };
+        self.queues.iter().map(report).collect()
+    }
+
+    fn queue(&self, target: u64) -> Option<&TargetQueue> {
+        self.queues.iter().find(|queue| queue.target.id() == target)
+    }
+
+    fn queue_mut(&mut self, target: u64) -> Option<&mut TargetQueue> {
+        self.queues.iter_mut().find(|queue| queue.target.id() == target)
+    }
+}
+
+/// Whether the process of a silent node has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    Certain,
+    /// It has lost its place on the ring.
+    Likely,
+    /// It may be stalled or cut off, and deliver its entries later.
+    Possible,
+}
+
+impl TargetQueue {
+    fn new(target: RemoteTarget, since: Timestamp) -> Self {
+        Self {
+            target,
+            backlog: Backlog::default(),
+            since,
+            inbound: Inbound::default(),
+            error: None,
+            failed_at: Timestamp::default(),
+            delivered: 0,
+            flushes: 0,
+        }
+    }
+
+    fn current_until(&self, now: Timestamp) -> Timestamp {
+        self.backlog.oldest().map_or(now, |oldest| oldest.min(now))
+    }
+}

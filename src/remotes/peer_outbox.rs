@@ -1,0 +1,133 @@
+//! What this node knows of another node's outbox, and the part of it that it keeps as a standby.
+
+use crate::backlog::{Backlog, Invalidation};
+use ringcached_protocol::item::Timestamp;
+use ringcached_wire::{KeyChange, OutboxReport, OutboxState, TargetProgress};
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::Duration;
+
+/// Another node's outbox.
+#[derive(Debug)]
+pub(crate) struct PeerOutbox {
+    /// When its process started; none before its first report.
+    started: Option<Timestamp>,
+    heard_at: Timestamp,
+    state: OutboxState,
+    is_restored: bool,
+    /// The last time at which it is known to have held nothing for other nodes.
+    absent_at: Timestamp,
+    /// Its last report for each target, until it has ended and nothing is missing.
+    progress: BTreeMap<u64, TargetProgress>,
+    /// The entries that came with its copies, for each target.
+    standby: BTreeMap<u64, Backlog>,
+}
+
+impl PeerOutbox {
+    pub(crate) fn new(now: Timestamp) -> Self {
+        Self {
+            started: None,
+            heard_at: now,
+            state: OutboxState::Open,
+            is_restored: false,
+            absent_at: Timestamp::default(),
+            progress: BTreeMap::new(),
+            standby: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn keep(&mut self, target: u64, entry: Invalidation, bytes_max: usize) {
+        self.standby.entry(target).or_default().push(entry, bytes_max);
+    }
+
+    /// Whether a report comes from a later process than the last one.
+    pub(crate) fn has_restarted(&self, report: &OutboxReport) -> bool {
+        self.started.is_some_and(|started| started.unix_ms() != report.started_ms)
+    }
+
+    pub(crate) fn note_report(&mut self, report: &OutboxReport, now: Timestamp) {
+        if self.state != OutboxState::Open && !self.has_restarted(report) {
+            // The last report comes from another thread, and has overtaken this one.
+            return;
+        }
+        self.state = report.state;
+        self.is_restored = report.is_restored;
+        let started = Timestamp::from_unix_ms(report.started_ms);
+        self.started = Some(started);
+        self.heard_at = now;
+        // It keeps no entries once it stops, and kept none for a target before it had that.
+        let has_new_target =
+            report.targets.iter().any(|it| !self.progress.contains_key(&it.target));
+        if self.state != OutboxState::Open || has_new_target {
+            self.absent_at = now;
+        }
+        self.progress = report.targets.iter().map(|it| (it.target, *it)).collect();
+        for (target, backlog) in &mut self.standby {
+            // A node that no longer has a target has given up its entries.
+            backlog.acknowledge(self.progress.get(target).map_or(u64::MAX, |it| it.settled));
+        }
+        match self.state {
+            OutboxState::Delivered => self.progress.clear(),
+            // Its progress counts a little longer, until the reports of its heirs include the entries.
+            OutboxState::HandedOver => {
+                self.standby.clear();
+                self.progress.values_mut().for_each(|progress| progress.owes_flush = false);
+            }
+            OutboxState::Open | OutboxState::Kept => {}
+        }
+    }
+
+    /// Gives up the entries that this node has to deliver in its place, each with its target.
+    pub(crate) fn take_standby(&mut self) -> Vec<(u64, Invalidation)> {
+        let mut entries = Vec::new();
+        for (&target, progress) in &mut self.progress {
+            if mem::take(&mut progress.owes_flush) {
+                let made = Timestamp::from_unix_ms(progress.current_until_ms);
+                entries.push((target, flush_from(made)));
+            }
+        }
+        for (target, backlog) in mem::take(&mut self.standby) {
+            entries.extend(backlog.into_entries().map(|entry| (target, entry)));
+        }
+        entries
+    }
+
+    /// The time before which a target has all its changes.
+    pub(crate) fn current_until(&self, target: u64) -> Option<Timestamp> {
+        self.progress.get(&target).map(|it| Timestamp::from_unix_ms(it.current_until_ms))
+    }
+
+    /// Stops counting it for a target, because its entries are in other hands.
+    pub(crate) fn release(&mut self, target: u64) {
+        self.progress.remove(&target);
+    }
+
+    pub(crate) fn has_reports(&self) -> bool {
+        !self.progress.is_empty()
+    }
+
+    pub(crate) fn state(&self) -> OutboxState {
+        self.state
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.is_restored
+    }
+
+    pub(crate) fn silence(&self, now: Timestamp) -> Duration {
+        now.since(self.heard_at)
+    }
+
+    pub(crate) fn absent_at(&self) -> Timestamp {
+        self.absent_at
+    }
+
+    pub(crate) fn note_absence(&mut self, now: Timestamp) {
+        self.absent_at = now;
+    }
+}
+
+/// A flush that stands for the changes from this time on. It has no number yet.
+pub(crate) fn flush_from(made: Timestamp) -> Invalidation {
+    Invalidation { number: 0, made, change: KeyChange::Delete, key: None }
+}

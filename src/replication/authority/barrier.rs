@@ -1,0 +1,164 @@
+//! Waits until all work that began under an older view has ended: batches on the worker threads,
+//! and the copies that they sent. Only then may other nodes rely on the newer view.
+//!
+//! Each worker has a link of its own, so an announcement may overtake copies that a worker sent
+//! before it.
+
+use crate::authority::active_batches::ActiveBatches;
+use ringcached_calls::{Peer, Peers};
+use ringcached_ring::NodeId;
+use std::sync::Arc;
+
+/// Sees the batches of all threads, and the calls that they have sent.
+#[derive(Clone, Debug)]
+pub struct WorkInFlight {
+    batches: Arc<ActiveBatches>,
+    peers: Arc<Peers>,
+}
+
+impl WorkInFlight {
+    pub(crate) fn new(batches: &Arc<ActiveBatches>, peers: &Arc<Peers>) -> Self {
+        Self { batches: Arc::clone(batches), peers: Arc::clone(peers) }
+    }
+
+    /// Waits for the batches in progress and the copies that they sent, to one node or to all. Call
+    /// it after the new view is published.
+    pub fn barrier(&self, to: Option<NodeId>) -> Barrier {
+        Barrier {
+            work: self.clone(),
+            batches: self.batches.in_flight(),
+            calls: None,
+            includes_requests: false,
+            to,
+        }
+    }
+
+    /// Waits for the batches in progress, and for the copies and forwarded requests that they sent
+    /// to this node. Call it after the new view is published.
+    pub fn barrier_with_requests(&self, to: NodeId) -> Barrier {
+        Barrier { includes_requests: true, ..self.barrier(Some(to)) }
+    }
+}
+
+/// Work that began under an older view and has not ended yet.
+#[derive(Debug)]
+pub struct Barrier {
+    work: WorkInFlight,
+    batches: Vec<(usize, u64)>,
+    /// Calls in flight, collected when the batches have ended.
+    calls: Option<Vec<PeerCalls>>,
+    /// Whether calls that forward requests count too, and not only those with copies of writes.
+    includes_requests: bool,
+    /// Only calls to this node count; `None` for all nodes.
+    to: Option<NodeId>,
+}
+
+/// Calls in flight to one node, by lane and call number.
+#[derive(Debug)]
+struct PeerCalls {
+    peer: Arc<Peer>,
+    calls: Vec<(usize, u32)>,
+}
+
+impl Barrier {
+    /// Whether all work that the barrier waits for has ended.
+    pub fn is_over(&mut self) -> bool {
+        self.batches.retain(|&(thread, number)| !self.work.batches.is_over(thread, number));
+        if !self.batches.is_empty() {
+            return false;
+        }
+        let to = self.to;
+        let includes_requests = self.includes_requests;
+        let calls = self.calls.get_or_insert_with(|| {
+            let peers = self.work.peers.all().into_iter();
+            let peers = peers.filter(|peer| to.is_none_or(|to| peer.node == to));
+            peers.map(|peer| PeerCalls { calls: peer.in_flight(includes_requests), peer }).collect()
+        });
+        for PeerCalls { peer, calls } in calls.iter_mut() {
+            calls.retain(|&(lane, number)| peer.is_in_flight(lane, number));
+        }
+        calls.retain(|calls| !calls.calls.is_empty());
+        calls.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::parts_of;
+    use ringcached_calls::{Call, CallOutcome, Completion};
+    use ringcached_links::Link;
+    use ringcached_protocol::item::Timestamp;
+
+    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
+    const OTHER: NodeId = NodeId(2);
+
+    fn work() -> WorkInFlight {
+        let work = parts_of(&[NodeId(1)], &Arc::default()).work.clone();
+        work.peers.linked(&Arc::new(Link::detached(OTHER, 1, 1 << 20, || {})));
+        work
+    }
+
+    /// Begins a call that carries copies for these slots.
+    fn call(work: &WorkInFlight, keys: Vec<u64>) -> u32 {
+        let keys = keys.into_iter().map(ringcached_ring::KeyHash).collect();
+        let call = Call { keys, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
+        let mut call_number = 0;
+        let peer = work.peers.get(OTHER).unwrap();
+        let send = |number, _: &Link| {
+            call_number = number;
+            Ok(())
+        };
+        peer.call(0, call, send).unwrap();
+        call_number
+    }
+
+    fn answer(work: &WorkInFlight, number: u32) {
+        let link = Link::detached(OTHER, 1, 1 << 20, || {});
+        work.peers.get(OTHER).unwrap().answered(&link, number, CallOutcome::Accepted, NOW).unwrap();
+    }
+
+    #[test]
+    fn without_work_in_flight_it_is_over_at_once() {
+        let work = work();
+        assert!(work.barrier(None).is_over());
+    }
+
+    #[test]
+    fn it_waits_for_active_batches_but_not_for_later_ones() {
+        let work = work();
+        work.batches.begin(0);
+        let mut barrier = work.barrier(None);
+        assert!(!barrier.is_over());
+        work.batches.begin(1);
+        work.batches.end(0);
+        work.batches.begin(0);
+        assert!(barrier.is_over());
+    }
+
+    /// Copies that a batch sends before it ends count as well.
+    #[test]
+    fn it_waits_for_copies_in_flight_but_not_for_later_ones() {
+        let work = work();
+        work.batches.begin(0);
+        let mut barrier = work.barrier(Some(OTHER));
+        assert!(!barrier.is_over());
+        let copies = call(&work, vec![7]);
+        let request = call(&work, Vec::new());
+        work.batches.end(0);
+        assert!(!barrier.is_over());
+        call(&work, vec![8]);
+        answer(&work, request);
+        assert!(!barrier.is_over());
+        answer(&work, copies);
+        assert!(barrier.is_over());
+    }
+
+    #[test]
+    fn it_does_not_wait_for_copies_to_other_nodes() {
+        let work = work();
+        call(&work, vec![7]);
+        assert!(work.barrier(Some(NodeId(3))).is_over());
+        assert!(!work.barrier(None).is_over());
+    }
+}

@@ -1,0 +1,154 @@
+//! The leases that this node holds: to execute as a primary, and to answer reads from its copies.
+
+use ringcached_cluster::ClusterView;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::Published;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A failure may be detected this fraction of a term after the end of a lease, and the next primary
+/// still takes over at once. The holder pauses that much longer, so it has a full term to learn of it.
+pub const LATE_DETECTION: u32 = 4;
+
+/// The leases that other nodes have granted to this one. The control thread changes them, and all
+/// workers read them.
+#[derive(Debug, Default)]
+pub struct HeldLeases {
+    term_ms: AtomicU64,
+    /// The time at which the first of the leases ends, in Unix milliseconds.
+    all_until: AtomicU64,
+    /// The time at which the first of them no longer covers reads.
+    all_reads_until: AtomicU64,
+    /// The last lease from each node.
+    leases: Published<BTreeMap<NodeId, HeldLease>>,
+    /// This node sees less than a majority of the nodes on the ring.
+    in_minority: AtomicBool,
+}
+
+/// The last lease that one node has granted.
+#[derive(Clone, Copy, Debug, Default)]
+struct HeldLease {
+    until: Timestamp,
+    reads_until: Timestamp,
+    /// Whether the node executes. A joining node may have granted a lease before.
+    is_required: bool,
+}
+
+impl HeldLeases {
+    /// Whether the leases allow this node to execute for a key.
+    #[inline]
+    pub fn holds(&self, view: &ClusterView, hash: KeyHash, me: NodeId, now: Timestamp) -> bool {
+        self.holds_for_all(now) || self.owners_hold(view, hash, me, now)
+    }
+
+    fn owners_hold(&self, view: &ClusterView, hash: KeyHash, me: NodeId, now: Timestamp) -> bool {
+        let leases = self.leases.load();
+        let term_ms = self.term_ms.load(Ordering::Relaxed);
+        let pause_ms = term_ms + term_ms / u64::from(LATE_DETECTION);
+        let in_minority = self.in_minority.load(Ordering::Relaxed);
+        view.successors(hash, me).iter().all(|node| match leases.get(node) {
+            // The node granted nothing for over a term after its last lease. If it had taken over,
+            // this node would know by now, as it sees the majority. So only the link between the
+            // two is broken.
+            Some(&HeldLease { until, .. }) => {
+                now < until || now >= until.after_ms(pause_ms) && !in_minority
+            }
+            None => false,
+        })
+    }
+
+    /// Whether this node holds read leases from all these nodes, which execute.
+    #[inline]
+    pub(crate) fn covers_reads(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        now: Timestamp,
+    ) -> bool {
+        if now.unix_ms() < self.all_reads_until.load(Ordering::Acquire) {
+            return true;
+        }
+        let leases = self.leases.load();
+        nodes.into_iter().all(|node| leases.get(&node).is_some_and(|lease| now < lease.reads_until))
+    }
+
+    /// Whether this node holds leases from all nodes that execute.
+    #[inline]
+    pub fn holds_for_all(&self, now: Timestamp) -> bool {
+        now.unix_ms() < self.all_until.load(Ordering::Acquire)
+    }
+
+    /// Whether this node holds a lease from `node`.
+    pub fn holds_from(&self, node: NodeId, now: Timestamp) -> bool {
+        let leases = self.leases.load();
+        leases.get(&node).is_some_and(|lease| now < lease.until)
+    }
+
+    /// Sets the nodes that execute beside this one, from which it needs leases. A new node counts
+    /// as having granted none.
+    pub fn set_required(&self, view: &ClusterView, me: NodeId, now: Timestamp) {
+        let executing = (0..).zip(view.nodes()).filter(|&(index, _)| view.roster().executes(index));
+        let executing = executing.map(|(_, &node)| node).filter(|&node| node != me);
+        self.update(|leases| {
+            leases.retain(|&node, _| view.roster().is_available(node));
+            for lease in leases.values_mut() {
+                lease.is_required = false;
+            }
+            for node in executing {
+                let none = HeldLease { until: now, ..HeldLease::default() };
+                leases.entry(node).or_insert(none).is_required = true;
+            }
+        });
+    }
+
+    /// Whether this node sees less than a majority of the nodes on the ring.
+    #[inline]
+    pub fn is_in_minority(&self) -> bool {
+        self.in_minority.load(Ordering::Relaxed)
+    }
+
+    /// Sets what [`Self::is_in_minority`] returns.
+    pub fn set_in_minority(&self, in_minority: bool) {
+        self.in_minority.store(in_minority, Ordering::Relaxed);
+    }
+
+    /// Sets how long a lease lasts.
+    pub fn set_term(&self, term: Duration) {
+        self.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Notes until when `node` has granted a lease.
+    pub fn set(&self, node: NodeId, until: Timestamp) {
+        self.update(|leases| leases.entry(node).or_default().until = until);
+    }
+
+    /// Notes until when the lease from `node` covers reads.
+    pub fn set_reads(&self, node: NodeId, until: Timestamp) {
+        self.update(|leases| _ = leases.entry(node).and_modify(|it| it.reads_until = until));
+    }
+
+    /// Whether the lease from `node` covers reads.
+    pub fn covers_reads_from(&self, node: NodeId, now: Timestamp) -> bool {
+        self.leases.load().get(&node).is_some_and(|lease| now < lease.reads_until)
+    }
+
+    /// Forgets the lease of a node that has restarted.
+    pub fn forget(&self, node: NodeId) {
+        self.leases.update(|leases| leases.remove(&node));
+        self.all_reads_until.store(0, Ordering::Release);
+    }
+
+    /// Only the control thread calls this, so no other change can come in between.
+    fn update(&self, change: impl FnOnce(&mut BTreeMap<NodeId, HeldLease>)) {
+        let mut leases = BTreeMap::clone(&self.leases.load());
+        change(&mut leases);
+        let first = |end: fn(&HeldLease) -> Timestamp| {
+            let required = leases.values().filter(|lease| lease.is_required);
+            required.map(|lease| end(lease).unix_ms()).min()
+        };
+        self.all_until.store(first(|it| it.until).unwrap_or(u64::MAX), Ordering::Release);
+        self.all_reads_until.store(first(|it| it.reads_until).unwrap_or(0), Ordering::Release);
+        self.leases.publish(leases);
+    }
+}

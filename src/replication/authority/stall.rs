@@ -1,0 +1,73 @@
+//! Notices that this node has stalled, by the gaps between the ticks of its control thread.
+
+use super::held_leases::HeldLeases;
+use ringcached_protocol::item::Timestamp;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A node without a tick for this long has stalled. Its peers may consider it down.
+const STALL_MS: u64 = 1000;
+
+/// After a long stall, requests that have waited for this node are read within this time.
+const OLD_REQUESTS_MS: u64 = 250;
+
+/// The stalls of this node. The control thread writes, and every thread reads. All times are in Unix
+/// milliseconds.
+#[derive(Debug, Default)]
+pub(crate) struct StallWatch {
+    last_tick: AtomicU64,
+    /// The last tick after a stall.
+    resumed: AtomicU64,
+    /// The last tick after a stall in which other nodes could take over.
+    replaced: AtomicU64,
+}
+
+impl StallWatch {
+    /// Must be called before each tick.
+    pub(crate) fn check_leases(&self, leases: &HeldLeases, now: Timestamp) {
+        if self.has_lost(leases, now) {
+            self.replaced.store(now.unix_ms(), Ordering::Release);
+        }
+    }
+
+    pub(crate) fn tick(&self, now: Timestamp) {
+        if !self.has_ticked_lately(now) {
+            self.resumed.store(now.unix_ms(), Ordering::Release);
+        }
+        self.last_tick.store(now.unix_ms(), Ordering::Release);
+    }
+
+    /// Whether this node has ticked within the last second. After a stall its peers may consider it
+    /// down, so it must not execute before it knows. Failure detection always takes longer than
+    /// that.
+    pub(crate) fn has_ticked_lately(&self, now: Timestamp) -> bool {
+        let ticked = self.last_tick.load(Ordering::Acquire);
+        ticked == 0 || now.unix_ms().saturating_sub(ticked) < STALL_MS
+    }
+
+    /// The time at which this node last resumed after a stall.
+    pub(crate) fn resumed_at(&self, now: Timestamp) -> Timestamp {
+        if self.has_ticked_lately(now) {
+            Timestamp::from_unix_ms(self.resumed.load(Ordering::Acquire))
+        } else {
+            now
+        }
+    }
+
+    /// Whether requests may have waited for a worker while it was stuck, or while this node stalled
+    /// and others took over. Their clients have given up on them by now, and may have written newer
+    /// values elsewhere.
+    pub(crate) fn may_have_old_requests(
+        &self,
+        leases: &HeldLeases,
+        stuck_at: Timestamp,
+        now: Timestamp,
+    ) -> bool {
+        let replaced = Timestamp::from_unix_ms(self.replaced.load(Ordering::Acquire));
+        now < replaced.max(stuck_at).after_ms(OLD_REQUESTS_MS) || self.has_lost(leases, now)
+    }
+
+    /// Whether leases have ended in a stall, so that others may have taken over.
+    fn has_lost(&self, leases: &HeldLeases, now: Timestamp) -> bool {
+        !self.has_ticked_lately(now) && !leases.holds_for_all(now)
+    }
+}

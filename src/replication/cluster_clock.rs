@@ -1,0 +1,40 @@
+//! The time that all nodes share, which is that of the versions in the store.
+
+use ringcached_protocol::item::Timestamp;
+use ringcached_store::Store;
+use ringcached_telemetry::Clock;
+use ringcached_wire::Clocks;
+use std::sync::Arc;
+
+/// Reads and advances the cluster's time.
+#[derive(Clone, Debug)]
+pub struct ClusterClock {
+    clock: Arc<Clock>,
+    store: Arc<Store>,
+}
+
+impl ClusterClock {
+    pub(crate) fn new(clock: &Arc<Clock>, store: &Arc<Store>) -> Self {
+        Self { clock: Arc::clone(clock), store: Arc::clone(store) }
+    }
+
+    /// The current time by the clock of versions.
+    pub fn now(&self) -> Timestamp {
+        self.store.version_time(self.clock.now())
+    }
+
+    /// The same in milliseconds since 1970.
+    pub fn unix_ms(&self) -> u64 {
+        self.now().unix_ms()
+    }
+
+    /// Catches up with the time of another node.
+    pub fn observe_time(&self, unix_ms: u64) {
+        self.store.observe_time(Timestamp::from_unix_ms(unix_ms), self.clock.now());
+    }
+
+    /// The clocks that other nodes are told.
+    pub fn clocks(&self) -> Clocks {
+        Clocks { wall_ms: self.clock.wall_ms(), version_ms: self.unix_ms() }
+    }
+}

@@ -1,0 +1,431 @@
+//! Copies of items on their way to other owners, and invalidations on their way to mirrors. Each node
+//! gets one message of either kind.
+
+use bytes::Bytes;
+use ringcached_calls::{CallSet, Completion, Holding};
+use ringcached_cluster::{ClusterView, Primaries};
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{Meta, Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::StoredItem;
+use ringcached_wire::{QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Bytes that a batch collects for other nodes before it sends them.
+pub const BATCH_BYTES_HIGH: usize = 256 << 10;
+
+/// Bytes after which one bulk transfer message takes no more items. The buffers stay in a core's
+/// cache and below the allocator's threshold for mapping new memory. The message header is still
+/// negligible.
+const BULK_TURN_BYTES: usize = 56 << 10;
+
+/// Bytes that are allocated at once for a bulk transfer message, so that its last item usually
+/// fits. The allocator maps new memory from 64 KiB on.
+pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
+
+/// The copies of one batch of requests, or of one step of a slot sync.
+#[derive(Debug, Default)]
+pub(crate) struct CopyBatch {
+    calls: Vec<CopyCall>,
+    /// Calls that carry required copies of what the current request wrote.
+    required: CallSet,
+    items: usize,
+    bytes: usize,
+    /// For items that were not just written: the version below which no acknowledged write has replaced them.
+    current_until: Option<Version>,
+    is_transfer: bool,
+}
+
+impl CopyBatch {
+    /// Creates a batch for a slot sync, whose items no write below this version has replaced.
+    pub(crate) fn for_transfer(current_until: Version) -> Self {
+        Self { current_until: Some(current_until), is_transfer: true, ..Self::default() }
+    }
+
+    /// Creates a batch for items that their primary reads after it has set this fence.
+    pub(crate) fn for_refill(fence: Version) -> Self {
+        Self { current_until: Some(fence), ..Self::default() }
+    }
+
+    pub(crate) fn current_until(&self) -> Option<Version> {
+        self.current_until
+    }
+
+    pub(crate) fn calls(&self) -> &[CopyCall] {
+        &self.calls
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    /// The bytes of all keys and values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether the batch is large enough to be sent before more is added.
+    pub(crate) fn is_full(&self) -> bool {
+        let bytes_high = if self.is_transfer { BULK_TURN_BYTES } else { BATCH_BYTES_HIGH };
+        self.items >= REPLICATE_ITEMS_MAX || self.bytes >= bytes_high
+    }
+
+    /// Adds a copy of an item that the current request has written. The reply waits for its
+    /// acknowledgement.
+    pub(crate) fn add_required_copy(
+        &mut self,
+        to: NodeId,
+        write: CopiedWrite,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let call = self.add_item(to, Some(write), key, item, content);
+        self.require(call);
+    }
+
+    /// Notes that an owner gets no copy of what the current request has written, because it is down.
+    /// The reply waits until its read lease is over.
+    pub(crate) fn leave_out(&mut self, owner: NodeId) {
+        let call = self.call_to(owner, CopyPayload::Nothing);
+        self.require(call);
+    }
+
+    /// Invalidates a mirror of what the current request has written. The reply waits for that.
+    pub(crate) fn add_invalidation(&mut self, to: NodeId, holding: Holding) {
+        let call = self.call_to(to, CopyPayload::Invalidations);
+        self.calls[call].holdings.push(holding);
+        self.items += 1;
+        self.require(call);
+    }
+
+    fn require(&mut self, call: usize) {
+        self.calls[call].is_awaited = true;
+        self.required.push(call as u16);
+    }
+
+    /// Adds a copy that needs no acknowledgement.
+    pub(crate) fn add_copy(
+        &mut self,
+        to: NodeId,
+        write: CopiedWrite,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let call = self.add_item(to, Some(write), key, item, content);
+        self.calls[call].is_optional = true;
+    }
+
+    /// Makes the reply to the current request wait until its key is in the journal of this node.
+    pub(crate) fn add_to_journal(&mut self, me: NodeId, key: KeyHash) {
+        let call = self.call_to(me, CopyPayload::Journal);
+        self.calls[call].journaled.push(key);
+        self.require(call);
+    }
+
+    /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
+    pub(crate) fn add_transferred(
+        &mut self,
+        to: NodeId,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let call = self.add_item(to, None, key, item, content);
+        self.calls[call].is_awaited = true;
+    }
+
+    /// Ends the current request. Returns the calls that must be acknowledged before the client gets
+    /// the reply.
+    pub(crate) fn end_request(&mut self) -> CallSet {
+        std::mem::take(&mut self.required)
+    }
+
+    /// Returns the number of the call.
+    fn add_item(
+        &mut self,
+        to: NodeId,
+        write: Option<CopiedWrite>,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) -> usize {
+        let number = self.call_to(to, CopyPayload::Items);
+        self.calls[number].add(write, key, item, content);
+        self.items += 1;
+        self.bytes += key.len() + if content == CopyContent::Whole { item.value_len() } else { 0 };
+        number
+    }
+
+    /// The number of the call that takes this payload to a node.
+    fn call_to(&mut self, to: NodeId, payload: CopyPayload) -> usize {
+        let known = self.calls.iter().position(|call| call.to == to && call.payload == payload);
+        known.unwrap_or_else(|| {
+            // A transfer message is nearly always filled, so its buffer is allocated at full size.
+            let capacity = if self.is_transfer { BULK_TURN_ROOM_BYTES } else { 0 };
+            self.calls.push(CopyCall::new(to, payload, capacity));
+            self.calls.len() - 1
+        })
+    }
+}
+
+/// The write that a copy is made for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CopiedWrite {
+    pub(crate) key: KeyHash,
+    /// False if the write has only changed the item's expiry, or who may recache it.
+    pub(crate) makes_version: bool,
+    /// Its entry in the outbox, if remotes are told of it.
+    pub(crate) queued: Option<QueuedChange>,
+}
+
+/// What an owner gets of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyContent {
+    Whole,
+    /// A tombstone just below the item's version. It removes any older copy and loses to the item itself,
+    /// so the owner ends up as if it had evicted the item, and no other rule has to know the difference.
+    Withheld,
+}
+
+impl CopyContent {
+    /// What a node gets from `me` of an item whose namespace asks for these copies.
+    #[inline]
+    pub(crate) fn for_owner(
+        node: NodeId,
+        me: NodeId,
+        copies: Copies,
+        view: &ClusterView,
+        hash: KeyHash,
+    ) -> Self {
+        if copies == Copies::One && !Primaries::of(view).needs_item_of(me, hash, node) {
+            Self::Withheld
+        } else {
+            Self::Whole
+        }
+    }
+}
+
+/// What a call takes to its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyPayload {
+    Items,
+    Invalidations,
+    /// Keys for the control thread of this node.
+    Journal,
+    /// The node is down, so the call is never sent.
+    Nothing,
+}
+
+/// The copies for one node.
+#[derive(Debug)]
+pub(crate) struct CopyCall {
+    to: NodeId,
+    payload: CopyPayload,
+    items: Vec<CopiedItem>,
+    /// The keys and the small values, one after the other.
+    bytes: Vec<u8>,
+    holdings: Vec<Holding>,
+    is_awaited: bool,
+    is_optional: bool,
+    journaled: Vec<KeyHash>,
+}
+
+/// A copied item. Its key ends at `key_end`, and its value at `value_end` unless it is large.
+#[derive(Debug)]
+struct CopiedItem {
+    /// None for a copy that is not made by a write.
+    write: Option<CopiedWrite>,
+    key_end: usize,
+    value_end: usize,
+    large_value: Option<Bytes>,
+    meta: Meta,
+    is_tombstone: bool,
+}
+
+impl CopyCall {
+    fn new(to: NodeId, payload: CopyPayload, capacity: usize) -> Self {
+        let bytes = Vec::with_capacity(capacity);
+        Self {
+            to,
+            payload,
+            items: Vec::new(),
+            bytes,
+            holdings: Vec::new(),
+            is_awaited: false,
+            is_optional: false,
+            journaled: Vec::new(),
+        }
+    }
+
+    fn add(
+        &mut self,
+        write: Option<CopiedWrite>,
+        key: &[u8],
+        item: &StoredItem<'_>,
+        content: CopyContent,
+    ) {
+        let is_tombstone = item.is_tombstone() || content == CopyContent::Withheld;
+        let large_value = item.large_value().filter(|_| !is_tombstone).map(Bytes::from_owner);
+        let is_copied = !is_tombstone && large_value.is_none();
+        // The store copies whole words.
+        let value_room = if is_copied { item.value_len().next_multiple_of(4) } else { 0 };
+        self.bytes.reserve(key.len() + value_room);
+        self.bytes.extend_from_slice(key);
+        let key_end = self.bytes.len();
+        if is_copied {
+            item.append_value(&mut self.bytes);
+        }
+        let value_end = self.bytes.len();
+        let mut meta = item.meta();
+        if content == CopyContent::Withheld {
+            meta.version = meta.version.predecessor();
+        }
+        self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
+    }
+
+    pub(crate) fn receiver(&self) -> NodeId {
+        self.to
+    }
+
+    pub(crate) fn payload(&self) -> CopyPayload {
+        self.payload
+    }
+
+    /// The mirrors to invalidate.
+    pub(crate) fn holdings(&self) -> &[Holding] {
+        &self.holdings
+    }
+
+    /// Whether one of the writes is acknowledged without waiting for its copy.
+    pub(crate) fn is_optional(&self) -> bool {
+        self.is_optional
+    }
+
+    /// The items with the lifetime that is left at `now`, and the values among them that may be
+    /// sent as large ones.
+    pub(crate) fn items(&self, now: Timestamp) -> (Vec<ReplicaItem<'_>>, Vec<Bytes>) {
+        let mut from = 0;
+        let items = self.items.iter().map(|item| {
+            let key = &self.bytes[std::mem::replace(&mut from, item.value_end)..item.key_end];
+            let small_value = &self.bytes[item.key_end..item.value_end];
+            let Meta { flags, expiry, version, cas, recache, .. } = item.meta;
+            let body = (!item.is_tombstone).then(|| {
+                let value = item.large_value.as_deref().unwrap_or(small_value);
+                let is_first = item.write.is_some_and(|write| write.makes_version);
+                ReplicaBody { cas, flags, stale: recache.stale, won: recache.won, is_first, value }
+            });
+            let queued = item.write.and_then(|write| write.queued);
+            ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body, queued }
+        });
+        let large_values = self.items.iter().filter_map(|item| item.large_value.clone());
+        (items.collect(), large_values.collect())
+    }
+
+    /// The number of items, and the bytes of their keys and values.
+    pub(crate) fn size(&self) -> (usize, usize) {
+        let large_values = self.items.iter().flat_map(|item| &item.large_value);
+        (self.items.len(), self.bytes.len() + large_values.map(Bytes::len).sum::<usize>())
+    }
+
+    /// The keys of the writes whose copies it has.
+    pub(crate) fn keys(&self) -> Vec<KeyHash> {
+        self.items.iter().filter_map(|item| Some(item.write?.key)).collect()
+    }
+
+    pub(crate) fn journaled(&self) -> &[KeyHash] {
+        &self.journaled
+    }
+}
+
+/// A batch of copies in flight. They are never sent again: if a call fails, its slots are marked
+/// as stale.
+#[derive(Debug)]
+pub struct SentCopies {
+    pub completion: Arc<Completion>,
+    pub at: Timestamp,
+    receivers: SmallVec<[NodeId; 2]>,
+    bytes: usize,
+}
+
+impl SentCopies {
+    pub(crate) fn new(batch: &CopyBatch, now: Timestamp) -> Self {
+        Self {
+            completion: Arc::new(Completion::new(batch.calls.iter().map(|call| call.is_awaited))),
+            at: now,
+            receivers: batch.calls.iter().map(CopyCall::receiver).collect(),
+            bytes: batch.bytes,
+        }
+    }
+
+    /// The bytes that the links hold until the copies are sent.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The number and the receiver of each call.
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
+        (0..).zip(self.receivers.iter().copied())
+    }
+
+    /// The owners that lack these copies, because they are down.
+    pub fn left_out(&self) -> Vec<NodeId> {
+        let down = self.receivers().filter(|&(call, _)| self.completion.found_peer_down(call));
+        down.map(|(_, node)| node).collect()
+    }
+
+    /// A node that has not answered yet, or else the one that answered last.
+    pub fn slowest_receiver(&self) -> Option<NodeId> {
+        let open = self.receivers().map(|(call, _)| call).find(|&it| self.completion.is_open(it));
+        open.or_else(|| self.completion.last_ended()).map(|call| self.receivers[usize::from(call)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{START_MS, parts_of};
+    use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
+    use std::sync::atomic::AtomicU64;
+
+    /// Adds an item with this many bytes of key and value to a batch.
+    fn batch_with(mut batch: CopyBatch, bytes: usize) -> CopyBatch {
+        let parts = parts_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        let value = vec![7; bytes - 1];
+        let set = Op::Store(StoreOp::new(StoreMode::Set, &value, Expiry::Never));
+        let key = HashedKey::new(0, Key::new(b"k").unwrap());
+        parts.store.apply(key, parts.clock.now(), &set, |_, item| {
+            batch.add_transferred(NodeId(2), b"k", item.unwrap(), CopyContent::Whole);
+        });
+        batch
+    }
+
+    fn for_transfer() -> CopyBatch {
+        CopyBatch::for_transfer(Version::ZERO)
+    }
+
+    #[test]
+    fn a_transfer_batch_has_its_own_size_limit() {
+        assert!(!batch_with(for_transfer(), BULK_TURN_BYTES - 1).is_full());
+        assert!(batch_with(for_transfer(), BULK_TURN_BYTES).is_full());
+        assert!(!batch_with(CopyBatch::default(), BATCH_BYTES_HIGH - 1).is_full());
+    }
+
+    #[test]
+    fn a_transfer_message_is_allocated_at_full_size() {
+        let batch = batch_with(for_transfer(), BULK_TURN_BYTES);
+        assert_eq!(batch.calls[0].bytes.capacity(), BULK_TURN_ROOM_BYTES);
+        // A batch that may have a single key allocates no more than it needs.
+        assert!(batch_with(CopyBatch::default(), 100).calls[0].bytes.capacity() < 1000);
+    }
+
+    #[test]
+    fn a_large_value_is_shared_with_the_store() {
+        let batch = batch_with(CopyBatch::default(), 100_001);
+        let (items, large_values) = batch.calls[0].items(Timestamp::default());
+        assert!(std::ptr::eq(items[0].body.unwrap().value, &raw const *large_values[0]));
+        assert_eq!((batch.calls[0].bytes.len(), batch.calls[0].size()), (1, (1, 100_001)));
+    }
+}

@@ -1,0 +1,128 @@
+//! Which nodes may still have values that this one knows to be overwritten. The control thread decides
+//! that by the epochs, and all threads act on it.
+
+use ringcached_cluster::epochs::Origins;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_store::IN_FLIGHT_MS;
+use ringcached_sync::{Locked, Published};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Whose values this node takes.
+#[derive(Debug, Default)]
+pub struct Trust {
+    own_sequence: AtomicU64,
+    /// For each live node, the report after which it must have read them. None if it lacks some epochs.
+    from_sequence: Published<BTreeMap<NodeId, Option<u64>>>,
+    /// Whether any live node lacks some epochs. Most checks end here.
+    has_laggard: AtomicBool,
+    turned_away: Mutex<BTreeSet<NodeId>>,
+    /// Whether this node hears two others that have lost each other.
+    is_bridge: AtomicBool,
+    origins: Mutex<Origins>,
+}
+
+impl Trust {
+    /// The sequence of this node's last reports. Read it before the items that are sent with it.
+    #[inline]
+    pub(crate) fn own_sequence(&self) -> u64 {
+        self.own_sequence.load(Ordering::Acquire)
+    }
+
+    /// Whether a node has accounted for all writes that it has missed, as far as this one knows.
+    pub fn includes(&self, node: NodeId) -> bool {
+        !self.has_laggard.load(Ordering::Acquire)
+            || self.from_sequence.load().get(&node) != Some(&None)
+    }
+
+    /// Whether to store the values that a node has read after this report. If not, it is asked for
+    /// them again later. A node that gossip has yet to report may have missed anything.
+    pub fn admits(&self, node: NodeId, sequence: u64) -> bool {
+        let from = self.from_sequence.load().get(&node).copied().flatten();
+        let admits = from.is_some_and(|from| sequence >= from);
+        if !admits {
+            self.turned_away.locked().insert(node);
+        }
+        admits
+    }
+
+    #[inline]
+    pub fn is_bridge(&self) -> bool {
+        self.is_bridge.load(Ordering::Acquire)
+    }
+
+    /// Like [`Trust::admits`], but first records the origin of the value. If an epoch closes meanwhile,
+    /// either its doubt covers the slot, or the value is turned away.
+    #[cold]
+    pub(crate) fn admits_rival(
+        &self,
+        node: NodeId,
+        sequence: u64,
+        slot: u32,
+        now: Timestamp,
+    ) -> bool {
+        self.origins.locked().add(node, slot, now);
+        self.admits(node, sequence)
+    }
+
+    /// See [`Origins::contested_slots`].
+    pub fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
+        self.origins.locked().contested_slots(writer, start_of_writes_at(since))
+    }
+
+    /// Forgets the origins that no question about this time or a later one needs.
+    pub fn trim_origins(&self, since: Timestamp) {
+        self.origins.locked().forget_before(start_of_writes_at(since));
+    }
+
+    pub fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+        self.turned_away.locked().iter().copied().any(is_meant)
+    }
+
+    /// Takes the nodes whose values were turned away, and would be stored now.
+    pub fn take_turned_away(&self) -> Vec<NodeId> {
+        let mut nodes = self.turned_away.locked();
+        let trusted: Vec<NodeId> =
+            nodes.iter().copied().filter(|&node| self.includes(node)).collect();
+        nodes.retain(|node| !trusted.contains(node));
+        trusted
+    }
+
+    /// Call it before the doubts are applied, so that no dropped value is stored again.
+    pub fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>, is_bridge: bool) {
+        // The flag covers both the old peers and the new ones while they change.
+        self.is_bridge.fetch_or(is_bridge, Ordering::AcqRel);
+        if **self.from_sequence.load() != from_sequence {
+            let has_laggard = from_sequence.values().any(Option::is_none);
+            self.from_sequence.publish(from_sequence);
+            self.has_laggard.store(has_laggard, Ordering::Release);
+        }
+        self.is_bridge.store(is_bridge, Ordering::Release);
+    }
+
+    /// Call it after the doubts are applied.
+    pub fn set_own_sequence(&self, sequence: u64) {
+        self.own_sequence.store(sequence, Ordering::Release);
+    }
+}
+
+/// A journal also has the writes that were waiting for a replica when its epoch began.
+fn start_of_writes_at(time: Timestamp) -> Timestamp {
+    time - Duration::from_millis(IN_FLIGHT_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_values_that_a_known_node_has_read_after_catching_up_are_taken() {
+        let trust = Trust::default();
+        trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into(), false);
+        let admits = |(node, sequence)| trust.admits(NodeId(node), sequence);
+        assert_eq!([(1, 5), (1, 4), (2, 9), (3, 9)].map(admits), [true, false, false, false]);
+    }
+}

@@ -1,0 +1,59 @@
+//! Replication keeps the copies of each key in step.
+//!
+//! This crate owns the right to execute a key ([`Authority`]), the copies and mirrors that a write
+//! has to reach, and the [`Repairs`] of those that it has missed. Each thread has one [`Worker`]. An
+//! [`Executor`] applies requests to the store and sends their copies, and a [`PeerServer`] answers
+//! the calls of other nodes.
+//!
+//! It must not know a client's connection, or why the members and the ring change. It follows the
+//! view and the leases that `ringcached-control` publishes. It starts no thread and opens no socket.
+
+mod authority;
+mod cluster_clock;
+mod copies;
+mod flushes;
+mod hashed;
+mod memory;
+mod mirrors;
+mod namespaces;
+mod peer_server;
+mod repair;
+mod router;
+#[doc(hidden)]
+pub mod testing;
+mod wiring;
+mod worker;
+
+pub use authority::barrier::{Barrier, WorkInFlight};
+pub use authority::held_leases::{HeldLeases, LATE_DETECTION};
+pub use authority::{Authority, Primary};
+pub use cluster_clock::ClusterClock;
+pub use copies::batch::{BATCH_BYTES_HIGH, BULK_TURN_ROOM_BYTES, SentCopies};
+pub use copies::journal_queue::{JournalQueue, MissedWrites};
+pub use copies::readers::Readers;
+pub use copies::trust::Trust;
+pub use copies::write_ack::WriteAck;
+pub use flushes::{FlushOrder, Flushes, decode_floors, encode_floors_since};
+pub use hashed::{AlreadyHashed, ByKeyHash, HashMapByKey};
+pub use memory::MemoryLimit;
+pub use mirrors::mirror::{FetchedItem, Mirror, MirrorFetch};
+pub use mirrors::{CopyAccess, MirrorLookup, Mirrors};
+pub use namespaces::{Namespaces, fingerprint};
+pub use peer_server::{Inspector, InvalidMessage, PeerServer, Served, words};
+pub use repair::Repairs;
+pub use repair::counters::{SyncCounters, SyncCounts};
+pub use repair::purge::Purges;
+pub use repair::recent_reads::{ReadReports, ReadSharing};
+pub use repair::slots::{SharedSlotSet, SlotSet};
+pub use repair::stale_slots::{Marks, StaleSlots};
+pub use repair::transfer::{NextStep, SlotTransfer};
+pub use repair::transfer_limit::TransferLimit;
+pub use repair::transfers::{
+    CheckState, SyncReason, SyncScope, TransferOutcome, TransferProgress, Transfers,
+};
+pub use router::{Router, SharedView};
+pub use wiring::{ReplicationConfig, ReplicationParts};
+pub use worker::accounting::{Accounting, Dialect};
+pub use worker::executor::{ExecutedRequest, Executor, NotPrimary};
+pub use worker::replies::{PendingReplies, ReplyBuilder};
+pub use worker::{BatchGuard, Worker};

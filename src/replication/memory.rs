@@ -1,0 +1,69 @@
+//! Divides the memory limit between the store, the mirrors and the list of their holders.
+
+use crate::mirrors::holders::MirrorHolders;
+use crate::mirrors::{HOLDERS_PART, Mirrors};
+use crate::wiring::ReplicationConfig;
+use ringcached_protocol::item::Timestamp;
+use ringcached_store::Store;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The memory limit of a node, which clients may change.
+pub struct MemoryLimit {
+    bytes: AtomicU64,
+    evicts: bool,
+    store: Arc<Store>,
+    mirrors: Arc<Mirrors>,
+    holders: Arc<MirrorHolders>,
+}
+
+impl MemoryLimit {
+    pub(crate) fn new(
+        config: &ReplicationConfig,
+        store: &Arc<Store>,
+        mirrors: &Arc<Mirrors>,
+        holders: &Arc<MirrorHolders>,
+    ) -> Self {
+        let limit = Self {
+            bytes: AtomicU64::new(config.memory_bytes),
+            evicts: config.evicts,
+            store: Arc::clone(store),
+            mirrors: Arc::clone(mirrors),
+            holders: Arc::clone(holders),
+        };
+        limit.fit_mirrors();
+        limit
+    }
+
+    /// The limit as it was set.
+    pub fn limit_bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit.
+    pub fn limit(&self, bytes: u64) {
+        self.bytes.store(bytes, Ordering::Relaxed);
+        self.store.limit_memory(bytes);
+        self.fit_mirrors();
+    }
+
+    /// The memory of this node's mirrors, and of its list of those on other nodes.
+    pub fn mirror_bytes(&self) -> u64 {
+        self.mirrors.bytes() + self.holders.bytes()
+    }
+
+    /// Leaves the store what the mirrors do not need. Call it every few milliseconds.
+    pub fn rebalance(&self, now: Timestamp) {
+        self.holders.sweep(now);
+        self.store.lend_memory(self.mirror_bytes());
+    }
+
+    fn fit_mirrors(&self) {
+        self.mirrors.fit_to(&self.store);
+        self.holders.limit_memory(if self.evicts {
+            self.store.memory_limit() / HOLDERS_PART
+        } else {
+            0
+        });
+    }
+}

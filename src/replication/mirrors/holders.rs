@@ -1,0 +1,215 @@
+//! Which nodes mirror which of this node's keys. It knows nothing of the items: a mirror may outlive
+//! its item here, and the next write of its key still has to invalidate it.
+
+use crate::hashed::HashMapByKey;
+use ringcached_calls::Holding;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::Locked;
+use smallvec::SmallVec;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+/// The nodes that have to be told when a key changes.
+///
+/// A reader is [added](Self::add) before it reads the item, and a writer [looks](Self::of) after it
+/// has written. Both take the key's lock, so either the reader gets the new value, or the writer
+/// finds the reader.
+#[derive(Debug)]
+pub(crate) struct MirrorHolders {
+    shards: Box<[Shard]>,
+    count: AtomicUsize,
+    count_max: AtomicUsize,
+    /// The last step of the sweep that removes holders whose term is over.
+    swept_step: AtomicU64,
+}
+
+/// On cache lines of its own, so that workers do not slow each other down.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Shard(Mutex<HoldersByKey>);
+
+#[derive(Debug, Default)]
+struct HoldersByKey {
+    keys: HashMapByKey<SmallVec<[Holder; 1]>>,
+    last_serial: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    node: NodeId,
+    /// The term is over when this second is.
+    until_s: u32,
+    serial: u32,
+}
+
+impl Default for MirrorHolders {
+    fn default() -> Self {
+        Self {
+            shards: std::iter::repeat_with(Shard::default).take(SHARDS).collect(),
+            count: AtomicUsize::new(0),
+            count_max: AtomicUsize::new(0),
+            swept_step: AtomicU64::new(0),
+        }
+    }
+}
+
+impl MirrorHolders {
+    /// Promises a node to tell it of every change of a key. Returns for how many milliseconds, which
+    /// may be none.
+    ///
+    /// Nodes do not report the mirrors that they evict, so only time frees room. Terms shrink as the
+    /// room fills up, and the hottest keys still get one when many others are asked for.
+    pub(crate) fn add(&self, hash: KeyHash, node: NodeId, now: Timestamp) -> u32 {
+        let count_max = self.count_max.load(Ordering::Relaxed) as u64;
+        let room = count_max.saturating_sub(self.count.load(Ordering::Relaxed) as u64);
+        let term_ms = TERM_MS_MAX * room / count_max.max(1);
+        if term_ms == 0 {
+            return 0;
+        }
+        let mut shard = self.shard(hash);
+        shard.last_serial = shard.last_serial.wrapping_add(1);
+        let serial = shard.last_serial;
+        let until_s = now.after_ms(term_ms + 1).unix_s();
+        let holders = shard.keys.entry(hash).or_default();
+        if let Some(holder) = holders.iter_mut().find(|holder| holder.node == node) {
+            *holder = Holder { node, until_s: until_s.max(holder.until_s), serial };
+        } else {
+            holders.push(Holder { node, until_s, serial });
+            self.count.fetch_add(1, Ordering::Relaxed);
+        }
+        term_ms as u32
+    }
+
+    /// Shows the mirrors of a key.
+    ///
+    /// They stay listed until their nodes have [dropped](Self::remove) them. Otherwise a second write
+    /// could be acknowledged while the invalidation for the first one is still on its way.
+    #[inline]
+    pub(crate) fn of(&self, hash: KeyHash, now: Timestamp, mut visit: impl FnMut(NodeId, Holding)) {
+        let shard = self.shard(hash);
+        let holders = shard.keys.get(&hash).into_iter().flatten();
+        for holder in holders.filter(|holder| holder.until_s >= now.unix_s()) {
+            visit(holder.node, Holding { hash, serial: holder.serial });
+        }
+    }
+
+    /// Notes that a mirror has been invalidated.
+    pub(crate) fn remove(&self, Holding { hash, serial }: Holding) {
+        let mut shard = self.shard(hash);
+        let Some(holders) = shard.keys.get_mut(&hash) else { return };
+        if !self.retain(holders, |holder| holder.serial != serial) {
+            shard.keys.remove(&hash);
+        }
+    }
+
+    /// Removes some of the holders whose term is over. Call it every few milliseconds.
+    pub(crate) fn sweep(&self, now: Timestamp) {
+        let step = now.unix_ms() / (SWEEP_MS / SHARDS as u64);
+        let last = self.swept_step.swap(step, Ordering::Relaxed);
+        if self.count.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        for step in (last + 1..=step).rev().take(SHARDS) {
+            let keys = &mut self.shards[step as usize % SHARDS].0.locked().keys;
+            keys.retain(|_, holders| self.retain(holders, |it| it.until_s >= now.unix_s()));
+            keys.shrink_to(2 * keys.len());
+        }
+    }
+
+    /// Returns whether any holder is left.
+    fn retain(&self, holders: &mut SmallVec<[Holder; 1]>, stays: impl Fn(&Holder) -> bool) -> bool {
+        let before = holders.len();
+        holders.retain(|holder| stays(holder));
+        if holders.len() < before {
+            self.count.fetch_sub(before - holders.len(), Ordering::Relaxed);
+        }
+        !holders.is_empty()
+    }
+
+    pub(crate) fn limit_memory(&self, bytes: u64) {
+        self.count_max.store((bytes / HOLDER_BYTES) as usize, Ordering::Relaxed);
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.count.load(Ordering::Relaxed) as u64 * HOLDER_BYTES
+    }
+
+    /// The tables use the lowest and the highest bits of a hash.
+    #[inline]
+    fn shard(&self, hash: KeyHash) -> MutexGuard<'_, HoldersByKey> {
+        self.shards[(hash.0 >> 32) as usize % SHARDS].0.locked()
+    }
+}
+
+/// Four times the stripes of the largest store, so that writers rarely meet here.
+const SHARDS: usize = 256;
+
+/// The longest term. A mirror that is read costs one forwarded request for each.
+const TERM_MS_MAX: u64 = 30_000;
+
+/// The time that it takes to sweep all shards.
+const SWEEP_MS: u64 = 4096;
+
+/// The memory of one holder, in a table that is half full.
+const HOLDER_BYTES: u64 = 80;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: KeyHash = KeyHash(7);
+    const NODE: NodeId = NodeId(1);
+    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_500);
+
+    fn with_room(count: u64) -> MirrorHolders {
+        let holders = MirrorHolders::default();
+        holders.limit_memory(count * HOLDER_BYTES);
+        holders
+    }
+
+    fn holdings(holders: &MirrorHolders, now: Timestamp) -> Vec<Holding> {
+        let mut found = Vec::new();
+        holders.of(KEY, now, |_, holding| found.push(holding));
+        found
+    }
+
+    #[test]
+    fn a_mirror_is_listed_until_it_is_invalidated() {
+        let holders = with_room(10);
+        holders.add(KEY, NODE, NOW);
+        let first = holdings(&holders, NOW);
+        assert_eq!(holdings(&holders, NOW), first, "a second write finds it too");
+        holders.remove(first[0]);
+        assert_eq!((holdings(&holders, NOW), holders.bytes()), (vec![], 0));
+    }
+
+    #[test]
+    fn a_late_acknowledgement_does_not_remove_a_newer_mirror() {
+        let holders = with_room(10);
+        holders.add(KEY, NODE, NOW);
+        let invalidated = holdings(&holders, NOW)[0];
+        holders.add(KEY, NODE, NOW);
+        holders.remove(invalidated);
+        assert_eq!(holdings(&holders, NOW).len(), 1);
+    }
+
+    #[test]
+    fn a_mirror_is_listed_for_its_whole_term_and_then_swept() {
+        let holders = with_room(10);
+        let end = NOW.after_ms(holders.add(KEY, NODE, NOW).into());
+        holders.sweep(end);
+        assert_eq!(holdings(&holders, end).len(), 1);
+        assert_eq!(holdings(&holders, end.after_ms(1000)), []);
+        holders.sweep(end.after_ms(SWEEP_MS));
+        assert_eq!(holders.bytes(), 0);
+    }
+
+    #[test]
+    fn terms_shrink_as_the_room_fills_up() {
+        let holders = with_room(3);
+        let terms = [1, 2, 3, 4].map(|key| holders.add(KeyHash(key), NODE, NOW));
+        assert_eq!(terms, [30_000, 20_000, 10_000, 0]);
+        assert_eq!(holders.bytes(), 3 * HOLDER_BYTES);
+    }
+}

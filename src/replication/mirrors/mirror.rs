@@ -1,0 +1,208 @@
+//! One mirrored item, and the fetch that makes or renews it.
+
+use super::credit::Credit;
+use bytes::Bytes;
+use ringcached_calls::Value;
+use ringcached_protocol::item::{
+    Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version,
+};
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_sync::ChangeStamp;
+use ringcached_wire::{MirrorRequest, MirrorTerms};
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+
+/// The memory of a mirror apart from its key and value: itself, its allocations and its place in the
+/// cache.
+pub(super) const MIRROR_BYTES: usize = 200;
+
+/// A copy of an item that another node is the primary of.
+#[derive(Debug)]
+pub struct Mirror {
+    /// The key, followed by the value unless that is large.
+    bytes: Box<[u8]>,
+    key_len: u8,
+    large_value: Option<Box<Bytes>>,
+    flags: u32,
+    cas: u64,
+    version: Version,
+    expiry: Expiry,
+    /// The node that announces changes of the item until `term_end`.
+    source: NodeId,
+    term_end: Timestamp,
+    stamp: ChangeStamp,
+    credit: Credit,
+    reads: AtomicU8,
+    last_read_s: AtomicU32,
+}
+
+/// A forwarded read whose result is to be mirrored.
+#[derive(Debug)]
+pub struct MirrorFetch {
+    /// The mirror that is out of date, or may be.
+    held: Option<Arc<Mirror>>,
+    /// Whether the primary has another value under the version of that mirror.
+    is_disproved: Cell<bool>,
+    /// Both are from before the request is sent.
+    stamp: ChangeStamp,
+    began: Timestamp,
+    credit: Credit,
+    wants_term: bool,
+}
+
+/// What another node has answered to a [`MirrorFetch`].
+#[derive(Clone, Copy, Debug)]
+pub struct FetchedItem<'a> {
+    pub source: NodeId,
+    pub facts: ItemFacts,
+    pub terms: MirrorTerms,
+    pub value: Value<'a>,
+}
+
+impl Mirror {
+    /// The response to a read. Only the primary knows when the item was last read elsewhere.
+    pub fn response(&self, now: Timestamp) -> Response {
+        let ttl = self.expiry.ttl(now);
+        let facts = ItemFacts {
+            flags: self.flags,
+            cas: self.cas,
+            ttl,
+            idle_s: 0,
+            was_fetched: true,
+            is_stale: false,
+            value_len: self.value().len(),
+            footprint: 0,
+        };
+        let outcome = Outcome::Found { won: false, lost: false };
+        Response { outcome, item: Some(facts), old_ttl: Some(ttl) }
+    }
+
+    pub fn value(&self) -> Value<'_> {
+        match &self.large_value {
+            Some(value) => Value::Large(value),
+            None => Value::Small(&self.bytes[self.key_len.into()..]),
+        }
+    }
+
+    pub(super) fn has_key(&self, key: Key<'_>) -> bool {
+        self.bytes[..self.key_len.into()] == *key.bytes()
+    }
+
+    pub(super) fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Whether `primary` would have announced any change, and has announced none. `stamp` is the
+    /// present one of the key.
+    pub(super) fn is_current(&self, primary: NodeId, stamp: ChangeStamp, now: Timestamp) -> bool {
+        self.source == primary
+            && self.stamp == stamp
+            && now < self.term_end
+            && self.expiry.is_unexpired_on_all_nodes(now)
+    }
+
+    /// Counts a read. Returns whether it is the first one of this second.
+    pub(super) fn note_read(&self, now: Timestamp) -> bool {
+        // The hottest mirrors are read by all workers, which soon have nothing left to write here.
+        let reads = self.reads.load(Ordering::Relaxed);
+        if reads < Credit::READS_MAX {
+            self.reads.store(reads + 1, Ordering::Relaxed);
+        }
+        let is_first = self.last_read_s.load(Ordering::Relaxed) != now.unix_s();
+        if is_first {
+            self.last_read_s.store(now.unix_s(), Ordering::Relaxed);
+        }
+        is_first
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        MIRROR_BYTES + self.bytes.len() + self.large_value.as_ref().map_or(0, |value| value.len())
+    }
+}
+
+impl MirrorFetch {
+    /// A term is only of use under a read lease, and only to a mirror that has credit.
+    pub(super) fn new(
+        held: Option<Arc<Mirror>>,
+        stamp: ChangeStamp,
+        access: super::CopyAccess,
+    ) -> Self {
+        let now = access.now;
+        let credit = held.as_ref().map_or(Credit::FIRST, |held| {
+            let credit = held.credit.after_reads(held.reads.load(Ordering::Relaxed));
+            if now < held.term_end { credit.after_change() } else { credit }
+        });
+        let wants_term = access.has_read_lease && credit.pays_for_invalidations();
+        Self { held, is_disproved: Cell::new(false), stamp, began: now, credit, wants_term }
+    }
+
+    /// What the forwarded read has to say.
+    pub fn request(&self) -> MirrorRequest {
+        let version = self.held().map_or(Version::ZERO, |held| held.version);
+        MirrorRequest { version: version.0, wants_term: self.wants_term }
+    }
+
+    /// Checks a reply that has left the value out. If it does not describe the held mirror, the next
+    /// request asks for the value.
+    pub fn confirm(&self, response: &Response, terms: MirrorTerms) -> bool {
+        let value_len = response.found().map(|facts| facts.value_len);
+        let is_confirmed = self.held().is_some_and(|held| {
+            held.version.0 == terms.version && Some(held.value().len()) == value_len
+        });
+        self.is_disproved.set(!is_confirmed);
+        is_confirmed
+    }
+
+    /// The mirror that the request asks about.
+    pub fn held(&self) -> Option<&Arc<Mirror>> {
+        self.held.as_ref().filter(|_| !self.is_disproved.get())
+    }
+
+    /// The mirror of what was fetched. A new large value is copied into memory of the store's pool,
+    /// because it would keep its whole frame alive.
+    pub(super) fn to_mirror(&self, key: Key<'_>, item: &FetchedItem<'_>, store: &Store) -> Mirror {
+        let version = Version(item.terms.version);
+        let unchanged = self.held().filter(|held| held.version == version);
+        let (small_value, large_value) = match item.value {
+            Value::Small(value) => (value, None),
+            Value::Large(value) => {
+                let held = unchanged.and_then(|held| held.large_value.clone());
+                (&[][..], Some(held.unwrap_or_else(|| Box::new(copy_into_pool(value, store)))))
+            }
+        };
+        // An invalidation has been charged for already.
+        let credit = match &self.held {
+            Some(held) if self.began >= held.term_end && unchanged.is_some() => {
+                self.credit.after_reads(1)
+            }
+            Some(held) if self.began >= held.term_end => self.credit.after_change(),
+            _ => self.credit,
+        };
+        Mirror {
+            bytes: [key.bytes(), small_value].concat().into(),
+            key_len: key.bytes().len() as u8,
+            large_value,
+            flags: item.facts.flags,
+            cas: item.facts.cas,
+            version,
+            expiry: match item.facts.ttl {
+                Ttl::Forever => Expiry::Never,
+                Ttl::Seconds(seconds) => Expiry::after(seconds, self.began),
+            },
+            source: item.source,
+            term_end: self.began.after_ms(item.terms.term_ms.into()),
+            stamp: self.stamp,
+            credit,
+            reads: AtomicU8::new(0),
+            last_read_s: AtomicU32::new(self.began.unix_s()),
+        }
+    }
+}
+
+fn copy_into_pool(value: &[u8], store: &Store) -> Bytes {
+    let mut buffer = store.value_buffer(value.len());
+    buffer.copy_from_slice(value);
+    Bytes::from_owner(store.share(buffer))
+}

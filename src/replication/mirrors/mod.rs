@@ -1,0 +1,211 @@
+//! Mirrors: copies of hot items that this node would otherwise fetch from their owners for every
+//! read. Nothing here sends a message, or knows whether this node has a read lease.
+//!
+//! A key is mirrored once two forwarded reads in a row have found the same value. Its primary then
+//! gives the mirror a term, during which it invalidates the mirror before it acknowledges a write.
+//! Without a term, a mirror answers nothing by itself, but a forwarded read names its version, and
+//! the value is only sent again if it has changed.
+
+mod credit;
+pub(crate) mod holders;
+pub(crate) mod mirror;
+mod sightings;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use mirror::FetchedItem;
+pub(crate) use mirror::Mirror;
+pub(crate) use mirror::MirrorFetch;
+
+use crate::hashed::ByKeyHash;
+use mirror::MIRROR_BYTES;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use ringcached_protocol::item::{HashedKey, Timestamp};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::Store;
+use ringcached_sync::ChangeCounts;
+use sightings::Sightings;
+use std::sync::{Arc, OnceLock};
+
+/// The mirrors on this node, shared by all workers.
+#[derive(Default)]
+pub struct Mirrors {
+    /// A node that forwards no reads needs none of this.
+    tables: OnceLock<MirrorTables>,
+}
+
+struct MirrorTables {
+    items: Cache<KeyHash, Arc<Mirror>, MirrorWeight, ByKeyHash>,
+    sightings: Sightings,
+    changes: ChangeCounts,
+    /// The size of `sightings`. `changes` has twice as many buckets.
+    places: usize,
+}
+
+/// The circumstances of a read that arrives at a node other than the primary of its key.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyAccess {
+    pub primary: NodeId,
+    /// Whether the key's owners acknowledge no write without telling this node.
+    pub has_read_lease: bool,
+    pub now: Timestamp,
+}
+
+/// What a mirror can do for a read.
+#[derive(Debug)]
+pub enum MirrorLookup {
+    /// It has the answer.
+    Current(Arc<Mirror>),
+    /// The read has to be forwarded, and its result is worth keeping.
+    Fetch(MirrorFetch),
+    NotMirrored,
+}
+
+impl Mirrors {
+    /// Looks for the mirror of a key. The read lease has to be checked first, because a new one only
+    /// covers what is fetched after it has begun.
+    #[inline]
+    pub fn look_up(&self, key: HashedKey<'_>, access: CopyAccess, store: &Store) -> MirrorLookup {
+        let Some(tables) = self.tables.get() else { return MirrorLookup::NotMirrored };
+        let held = tables.items.get(&key.hash).filter(|mirror| mirror.has_key(key.key));
+        if held.is_none() && !tables.sightings.is_repeated(key.hash) {
+            return MirrorLookup::NotMirrored;
+        }
+        let CopyAccess { primary, has_read_lease, now } = access;
+        let stamp = tables.changes.stamp(tables.bucket(key.hash));
+        match held {
+            Some(mirror)
+                if has_read_lease
+                    && mirror.is_current(primary, stamp, now)
+                    && !store.is_flushed(key.key, mirror.version(), now) =>
+            {
+                if mirror.note_read(now) {
+                    store.report_read(key.hash);
+                }
+                MirrorLookup::Current(mirror)
+            }
+            held => MirrorLookup::Fetch(MirrorFetch::new(held, stamp, access)),
+        }
+    }
+
+    /// Notes what a forwarded read has found, for a key without a mirror.
+    #[inline]
+    pub fn note_forwarded(&self, hash: KeyHash, cas: u64, value_len: usize, store: &Store) {
+        let tables = self.tables.get_or_init(|| MirrorTables::new(store));
+        // Its primary would invalidate a mirror that there was no room for.
+        if (value_len as u64) < tables.items.shard_capacity() * 9 / 10 {
+            tables.sightings.note(hash, cas);
+        }
+    }
+
+    /// Keeps what was fetched.
+    pub fn keep(
+        &self,
+        key: HashedKey<'_>,
+        fetch: &MirrorFetch,
+        item: &FetchedItem<'_>,
+        store: &Store,
+    ) {
+        let Some(tables) = self.tables.get() else { return };
+        tables.sightings.forget(key.hash);
+        tables.items.insert(key.hash, Arc::new(fetch.to_mirror(key.key, item, store)));
+    }
+
+    /// Removes the mirror of a key that has no item any more, or none that may be mirrored.
+    pub fn remove(&self, hash: KeyHash) {
+        let Some(tables) = self.tables.get() else { return };
+        tables.sightings.forget(hash);
+        tables.items.remove(&hash);
+    }
+
+    /// Keeps the mirror of a key from answering reads until it has been fetched again. That includes
+    /// one that is being fetched at the moment.
+    pub(crate) fn invalidate(&self, hash: KeyHash) {
+        if let Some(tables) = self.tables.get() {
+            tables.changes.invalidate(tables.bucket(hash));
+        }
+    }
+
+    /// Invalidates every mirror, because a primary may have changed an item without saying so.
+    pub fn invalidate_all(&self) {
+        if let Some(tables) = self.tables.get() {
+            tables.changes.invalidate_all();
+        }
+    }
+
+    /// Follows a change of the store's memory limit.
+    pub(crate) fn fit_to(&self, store: &Store) {
+        if let Some(tables) = self.tables.get() {
+            tables.items.set_capacity(tables.capacity(store));
+        }
+    }
+
+    pub fn count(&self) -> usize {
+        self.tables.get().map_or(0, |tables| tables.items.len())
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.tables.get().map_or(0, |tables| tables.items.weight() + tables.fixed_bytes())
+    }
+}
+
+impl MirrorTables {
+    #[cold]
+    fn new(store: &Store) -> Self {
+        let bytes = store.memory_limit() / MIRRORS_PART;
+        let items = bytes as usize / (2 * MIRROR_BYTES);
+        let places = items.next_power_of_two().clamp(PLACES_MIN, PLACES_MAX);
+        // An item has to fit into one shard.
+        let shards = (bytes as usize / (4 * store.item_bytes_max())).clamp(1, SHARDS_MAX);
+        let options = OptionsBuilder::new()
+            .shards(1 << shards.ilog2())
+            .estimated_items_capacity(items.min(PLACES_MAX))
+            .weight_capacity(bytes)
+            .build()
+            .expect("both capacities are set");
+        let lifecycle = DefaultLifecycle::default();
+        let tables = Self {
+            items: Cache::with_options(options, MirrorWeight, ByKeyHash::default(), lifecycle),
+            sightings: Sightings::new(places),
+            changes: ChangeCounts::new(2 * places),
+            places,
+        };
+        tables.items.set_capacity(tables.capacity(store));
+        tables
+    }
+
+    fn capacity(&self, store: &Store) -> u64 {
+        (store.memory_limit() / MIRRORS_PART).saturating_sub(self.fixed_bytes())
+    }
+
+    fn fixed_bytes(&self) -> u64 {
+        (3 * self.places * size_of::<u32>()) as u64
+    }
+
+    #[inline]
+    fn bucket(&self, hash: KeyHash) -> usize {
+        hash.0 as usize & (2 * self.places - 1)
+    }
+}
+
+#[derive(Clone)]
+struct MirrorWeight;
+
+impl Weighter<KeyHash, Arc<Mirror>> for MirrorWeight {
+    fn weight(&self, _: &KeyHash, mirror: &Arc<Mirror>) -> u64 {
+        mirror.memory() as u64
+    }
+}
+
+/// Mirrors take at most this part of the memory limit, and the list of other nodes' mirrors the
+/// second one. Together that is 5 %, which costs a full node less than one point of its hit ratio.
+const MIRRORS_PART: u64 = 25;
+pub(crate) const HOLDERS_PART: u64 = 100;
+
+/// The tables have a place for each small mirror, within these limits.
+const PLACES_MIN: usize = 1 << 10;
+const PLACES_MAX: usize = 1 << 21;
+
+/// As many as the largest store has stripes.
+const SHARDS_MAX: usize = 64;

@@ -1,0 +1,196 @@
+//! The namespaces that this node follows, and their figures.
+//!
+//! A namespace only decides what a node keeps, never which value is current. So the nodes need not
+//! switch at the same moment: each follows the list that its ring names, as soon as it has that.
+
+use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceList, NamespaceTable};
+use ringcached_protocol::item::Version;
+use ringcached_store::Store;
+use ringcached_sync::{Locked, Published, Subscriber};
+use ringcached_telemetry::{Counted, NamespaceCounters, NamespaceTotals};
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Mutex};
+use tracing::info;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The namespaces of this node.
+#[derive(Debug)]
+pub struct Namespaces {
+    table: Published<NamespaceTable>,
+    /// Its lock is held for the whole of a change.
+    state: Mutex<NamespacesState>,
+    workers: Box<[Arc<NamespaceCounters>]>,
+    /// Counts the reads that this process answers without a connection.
+    local_reads: NamespaceCounters,
+}
+
+#[derive(Debug)]
+struct NamespacesState {
+    /// Those in this node's configuration.
+    configured: NamespaceList,
+    /// The fingerprints of the list in the table, and of the one that should be there.
+    followed: u64,
+    wanted: u64,
+    /// What had been counted under each number when its present namespace got it.
+    inherited: Vec<NamespaceTotals>,
+    copies_added_at: Version,
+}
+
+impl Namespaces {
+    /// Starts with the namespaces of the store: those of its warm file, or else those in the options.
+    pub(crate) fn new(store: &Store, configured: NamespaceList, workers: usize) -> Self {
+        let table = store.namespaces();
+        let followed = fingerprint(table.list());
+        let inherited = vec![NamespaceTotals::default(); NAMESPACE_IDS];
+        Self {
+            table: Published::new(table),
+            state: Mutex::new(NamespacesState {
+                configured,
+                followed,
+                wanted: followed,
+                inherited,
+                copies_added_at: Version::ZERO,
+            }),
+            workers: (0..workers).map(|_| Arc::default()).collect(),
+            local_reads: NamespaceCounters::default(),
+        }
+    }
+
+    pub fn table(&self) -> Arc<NamespaceTable> {
+        Arc::clone(&self.table.load())
+    }
+
+    /// The version up to which this node may lack replicas because their namespace did without them then.
+    pub(crate) fn copies_added_at(&self) -> Version {
+        self.state.locked().copies_added_at
+    }
+
+    pub fn configured(&self) -> NamespaceList {
+        self.state.locked().configured.clone()
+    }
+
+    pub fn configure(&self, list: NamespaceList) {
+        self.state.locked().configured = list;
+    }
+
+    /// The list with this fingerprint, if this node follows it or has it in its configuration.
+    pub fn find(&self, wanted: u64) -> Option<NamespaceList> {
+        let known = [self.table().list().clone(), self.configured()];
+        known.into_iter().find(|list| fingerprint(list) == wanted)
+    }
+
+    /// Follows the list with this fingerprint. Returns false if another node has to offer it first.
+    pub fn follow(&self, store: &Store, wanted: u64) -> bool {
+        let mut state = self.state.locked();
+        state.wanted = wanted;
+        if state.followed != wanted && fingerprint(&state.configured) == wanted {
+            let list = state.configured.clone();
+            self.switch(&mut state, store, list);
+        }
+        state.followed == wanted
+    }
+
+    /// Follows another node's list, if it is the one that this node lacks.
+    pub(crate) fn offer(&self, store: &Store, list: NamespaceList) {
+        let mut state = self.state.locked();
+        if state.followed != state.wanted && fingerprint(&list) == state.wanted {
+            self.switch(&mut state, store, list);
+        }
+    }
+
+    fn switch(&self, state: &mut NamespacesState, store: &Store, list: NamespaceList) {
+        state.followed = state.wanted;
+        let before = self.table();
+        info!(
+            "following the cluster's namespaces: {}",
+            list.changes_since(before.list()).join("; ")
+        );
+        let table = before.changed_to(list);
+        let totals = self.totals_by_number(store);
+        for (id, _) in table.iter().filter(|&(id, it)| before.id_of(it.name()) != Some(id)) {
+            state.inherited[id.index()] = totals[id.index()];
+        }
+        if table.adds_copies_to(&before) {
+            state.copies_added_at = store.last_version();
+        }
+        store.set_namespaces(&table);
+        self.table.publish(table);
+    }
+
+    /// The table, and the figures of each namespace since it was made, by the index of its number.
+    pub fn totals(&self, store: &Store) -> (Arc<NamespaceTable>, Vec<NamespaceTotals>) {
+        let all = self.totals_by_number(store);
+        let state = self.state.locked();
+        (
+            self.table(),
+            all.iter().zip(&state.inherited).map(|(all, inherited)| all.since(inherited)).collect(),
+        )
+    }
+
+    /// All that was ever counted under each number.
+    pub fn totals_by_number(&self, store: &Store) -> Vec<NamespaceTotals> {
+        let totals = |(id, stored)| {
+            let all = || self.workers.iter().map(|worker| &**worker).chain([&self.local_reads]);
+            let sum = |counted| all().map(|counters| counters.of(id, counted).count()).sum();
+            let [hits, misses, writes, errors] =
+                [Counted::Hit, Counted::Miss, Counted::Write, Counted::Error].map(sum);
+            NamespaceTotals { hits, misses, writes, errors, stored }
+        };
+        NamespaceId::all().zip(store.namespace_stats()).map(totals).collect()
+    }
+
+    pub fn count_local_read(&self, key: &[u8], counted: Counted) {
+        self.local_reads.of(self.table.load().of_key(key), counted).add_from_any_thread(1);
+    }
+
+    pub(crate) fn for_worker(&self, worker: usize) -> WorkerNamespaces {
+        WorkerNamespaces {
+            table: RefCell::new(self.table.reader()),
+            has_prefixes: Cell::new(true),
+            counters: Arc::clone(&self.workers[worker]),
+        }
+    }
+}
+
+/// One thread's access to the namespaces.
+#[derive(Debug)]
+pub(crate) struct WorkerNamespaces {
+    table: RefCell<Subscriber<NamespaceTable>>,
+    /// If it is false, requests are counted without a look at the table.
+    has_prefixes: Cell<bool>,
+    counters: Arc<NamespaceCounters>,
+}
+
+impl WorkerNamespaces {
+    /// Catches up with changes, for the counts of a batch.
+    #[inline]
+    pub(crate) fn refresh(&self) {
+        self.has_prefixes.set(self.table(NamespaceTable::has_prefixes));
+    }
+
+    #[inline]
+    pub(crate) fn table<R>(&self, look: impl FnOnce(&NamespaceTable) -> R) -> R {
+        look(self.table.borrow_mut().view())
+    }
+
+    #[inline]
+    pub(crate) fn count(&self, key: &[u8], counted: Counted) {
+        if self.has_prefixes.get() {
+            self.count_by_prefix(key, counted);
+        } else {
+            self.counters.of(NamespaceId::DEFAULT, counted).add(1);
+        }
+    }
+
+    #[inline(never)]
+    fn count_by_prefix(&self, key: &[u8], counted: Counted) {
+        let id = self.table.borrow().last_view().of_key(key);
+        self.counters.of(id, counted).add(1);
+    }
+}
+
+/// Stands for a list in the settings that nodes compare.
+pub fn fingerprint(list: &NamespaceList) -> u64 {
+    let text = list.to_string();
+    if text.is_empty() { 0 } else { xxh3_64(text.as_bytes()) }
+}

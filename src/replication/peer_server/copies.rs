@@ -1,0 +1,168 @@
+//! Stores the copies that other nodes send, for a write or in a slot sync.
+
+use crate::copies::trust::Trust;
+use crate::flushes::Flushes;
+use crate::worker::Worker;
+use crate::worker::executor::Executor;
+use ringcached_calls::{acknowledge, respond};
+use ringcached_cluster::{OnRing, PlacedKey};
+use ringcached_links::Link;
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
+};
+use ringcached_remotes::Remotes;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX};
+use ringcached_wire::{Message, ReplicaItem, Replicate, SyncAnswer};
+use smallvec::SmallVec;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The replica's side of replication.
+pub(super) struct CopyReceiver {
+    worker: Rc<Worker>,
+    trust: Arc<Trust>,
+    flushes: Arc<Flushes>,
+    remotes: Arc<Remotes>,
+}
+
+impl CopyReceiver {
+    pub(super) fn new(
+        worker: &Rc<Worker>,
+        trust: &Arc<Trust>,
+        flushes: &Arc<Flushes>,
+        remotes: &Arc<Remotes>,
+    ) -> Self {
+        Self {
+            worker: Rc::clone(worker),
+            trust: Arc::clone(trust),
+            flushes: Arc::clone(flushes),
+            remotes: Arc::clone(remotes),
+        }
+    }
+
+    pub(super) fn store_copies(&self, link: &Arc<Link>, message: &Replicate<'_>, now: Timestamp) {
+        if !self.worker.router().accepts_copies_from(link.node()) {
+            return acknowledge(link, message.call, false);
+        }
+        let is_trusted = self.trust.admits(link.node(), message.sequence);
+        let mut executor = Executor::new(&self.worker);
+        let mut worst = CopyOutcome::Accepted;
+        let mut late = Vec::new();
+        if Version(message.floor) > self.worker.store().flush_floor(now) {
+            self.flushes.apply_floor(Version(message.floor));
+        }
+        let source = CopySource {
+            current_until: Version(message.current_until),
+            has_current_expiry: !self.worker.router().is_syncing(link.node()),
+        };
+        let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let seed = self.worker.router().seed();
+        for items in message.items.chunks(PREFETCH_MAX) {
+            hashes.clear();
+            hashes.extend(items.iter().map(|item| KeyHash::new(seed, item.key)));
+            self.worker.store().prefetch(&hashes);
+            for (item, &hash) in items.iter().zip(&hashes) {
+                let placed = &self.worker.router().place(hash);
+                let takes_value = is_trusted
+                    && self.admits_value(link.node(), message.sequence, placed, item, now);
+                let item = if takes_value { item } else { &without_value(item) };
+                let outcome =
+                    self.store_copy(&mut executor, link.node(), placed, source, item, now);
+                if outcome == CopyOutcome::Late {
+                    late.extend(hash.0.to_le_bytes());
+                }
+                worst = worst.max(outcome);
+            }
+        }
+        // No client waits for the invalidations that the copies may have caused.
+        executor.finish();
+        let call = message.call;
+        match worst {
+            CopyOutcome::Accepted => acknowledge(link, call, true),
+            CopyOutcome::Late => {
+                respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &late }));
+            }
+            CopyOutcome::NoRoom => respond(link, &Message::NoRoom(call)),
+            CopyOutcome::Refused => acknowledge(link, call, false),
+        }
+    }
+
+    /// A trusted node's value needs a closer look if two nodes may be writing its key apart.
+    fn admits_value(
+        &self,
+        from: NodeId,
+        sequence: u64,
+        placed: &PlacedKey,
+        item: &ReplicaItem<'_>,
+        now: Timestamp,
+    ) -> bool {
+        let trust = &self.trust;
+        let store = self.worker.store();
+        let is_unexpected_write = || {
+            self.worker.router().view(|view| view.primary(placed)) != Some(from)
+                && Version(item.version) > store.delivered_until(now)
+        };
+        let may_be_rival = item.body.is_some() && (trust.is_bridge() || is_unexpected_write());
+        !may_be_rival || trust.admits_rival(from, sequence, store.slot(placed.hash()), now)
+    }
+
+    fn store_copy(
+        &self,
+        executor: &mut Executor<'_>,
+        from: NodeId,
+        placed: &PlacedKey,
+        source: CopySource,
+        item: &ReplicaItem<'_>,
+        now: Timestamp,
+    ) -> CopyOutcome {
+        let Ok(key) = Key::new(item.key) else { return CopyOutcome::Refused };
+        let key = HashedKey { key, hash: placed.hash() };
+        if let Some(queued) = item.queued {
+            self.remotes.keep(from, key.bytes(), queued, self.worker.store().version_time(now));
+        }
+
+        let is_first = item.body.is_some_and(|body| body.is_first);
+        let source =
+            CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
+        match executor.merge(key, placed, &to_replicated_item(item, now), source) {
+            Some(MergeOutcome::Stored | MergeOutcome::Outdated) => CopyOutcome::Accepted,
+            Some(MergeOutcome::Late) => CopyOutcome::Late,
+            Some(MergeOutcome::NoRoom) => CopyOutcome::NoRoom,
+            // An owner sends needless copies at the end of a ring change. Any other sender stands in
+            // for owners that this node still takes for live, and counts on this copy.
+            None if self.worker.router().receives_writes(placed, from) => CopyOutcome::Accepted,
+            None | Some(MergeOutcome::InvalidVersion) => CopyOutcome::Refused,
+        }
+    }
+}
+
+/// What has become of a copy, the best outcome first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CopyOutcome {
+    Accepted,
+    Late,
+    NoRoom,
+    Refused,
+}
+
+/// Turns a copy into a tombstone that removes older values, and loses to the item itself.
+fn without_value<'a>(item: &ReplicaItem<'a>) -> ReplicaItem<'a> {
+    let version = item.body.map_or(item.version, |_| Version(item.version).predecessor().0);
+    ReplicaItem { version, body: None, ..*item }
+}
+
+/// Converts an item of the wire format for the store.
+fn to_replicated_item<'a>(item: &ReplicaItem<'a>, now: Timestamp) -> ReplicatedItem<'a> {
+    let body = item.body.map(|body| ReplicatedBody {
+        flags: body.flags,
+        cas: body.cas,
+        lease: RecacheState { stale: body.stale, won: body.won },
+        value: body.value,
+    });
+    ReplicatedItem {
+        version: Version(item.version),
+        expiry: Expiry::from_left(item.left_s, now),
+        body,
+    }
+}

@@ -1,0 +1,262 @@
+//! Answers the calls of other nodes. Their replies to this node's own calls never come here, but go
+//! straight to [`Rpc::take_reply`](ringcached_calls::Rpc::take_reply).
+
+mod copies;
+mod requests;
+
+use crate::cluster_clock::ClusterClock;
+use crate::flushes::Flushes;
+use crate::namespaces::Namespaces;
+use crate::peer_server::copies::CopyReceiver;
+use crate::peer_server::requests::RequestServer;
+use crate::repair::Repairs;
+use crate::repair::recent_reads::ReadSharing;
+use crate::repair::refill::Refills;
+use crate::repair::verdict::judge_list;
+use crate::wiring::ReplicationParts;
+use crate::worker::Worker;
+use ringcached_calls::{Peers, acknowledge, respond};
+use ringcached_links::Link;
+use ringcached_protocol::item::{Timestamp, VERSION_UNIX_MS_MAX};
+use ringcached_remotes::Remotes;
+use ringcached_ring::KeyHash;
+use ringcached_store::RECENT_READS_MAX;
+use ringcached_telemetry::ForecastExchange;
+use ringcached_wire::{
+    CompareDigests, CompareItems, Flush, HandOverOutbox, Inspect, Inspected, Invalidate, Message,
+    NamespacesNotice, REPLICATE_ITEMS_MAX, RecentReads, SYNC_ENTRIES_MAX, SyncAnswer,
+};
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// Passes each message to the part that it concerns. It belongs to the thread that reads the links.
+pub struct PeerServer {
+    requests: RequestServer,
+    copies: CopyReceiver,
+    reads: ReadSharing,
+    refills: Refills,
+    inspector: Arc<dyn Inspector>,
+    worker: Rc<Worker>,
+    peers: Arc<Peers>,
+    flushes: Arc<Flushes>,
+    repairs: Arc<Repairs>,
+    namespaces: Arc<Namespaces>,
+    remotes: Arc<Remotes>,
+    cluster_clock: ClusterClock,
+    forecast: Arc<ForecastExchange>,
+}
+
+/// Makes the reports that operators get through other nodes.
+pub trait Inspector: Send + Sync {
+    /// The report of this node, or of its item with this key, in JSON.
+    fn report(&self, key: Option<&[u8]>, now: Timestamp) -> Vec<u8>;
+}
+
+/// What the server has done with a valid message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Served {
+    /// It needs nothing more.
+    Done,
+    /// Nothing, because the message is about the cluster.
+    LeftToController,
+}
+
+/// The frame is not a valid message.
+#[derive(Debug)]
+pub struct InvalidMessage;
+
+impl PeerServer {
+    /// `notify` is called, from any thread, when [`PeerServer::finish_jobs`] has work to do.
+    pub fn new(
+        parts: &ReplicationParts,
+        worker: &Rc<Worker>,
+        inspector: Arc<dyn Inspector>,
+        notify: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            requests: RequestServer::new(
+                worker,
+                &parts.cluster_clock,
+                &parts.telemetry.stats,
+                &parts.telemetry.delays,
+                notify,
+            ),
+            copies: CopyReceiver::new(worker, &parts.trust, &parts.flushes, &parts.remotes),
+            reads: ReadSharing::new(parts.me, &parts.store, &parts.view, &parts.namespaces),
+            refills: Refills::default(),
+            inspector,
+            worker: Rc::clone(worker),
+            peers: Arc::clone(&parts.peers),
+            flushes: Arc::clone(&parts.flushes),
+            repairs: Arc::clone(&parts.repairs),
+            namespaces: Arc::clone(&parts.namespaces),
+            remotes: Arc::clone(&parts.remotes),
+            cluster_clock: parts.cluster_clock.clone(),
+            forecast: Arc::clone(&parts.telemetry.forecast),
+        }
+    }
+
+    /// Handles a message that is no reply.
+    ///
+    /// # Errors
+    ///
+    /// If the message is invalid. The caller must close the link then.
+    pub fn serve(
+        &mut self,
+        link: &Arc<Link>,
+        message: &Message<'_>,
+    ) -> Result<Served, InvalidMessage> {
+        let _batch = self.worker.begin_batch();
+        let now = self.worker.now();
+        match message {
+            Message::Execute(requests) => self.requests.execute(link, requests, now),
+            Message::Replicate(copies) => self.copies.store_copies(link, copies, now),
+            &Message::Invalidate(Invalidate { call, hashes }) => {
+                for hash in words(hashes, REPLICATE_ITEMS_MAX)? {
+                    self.worker.mirrors().invalidate(KeyHash(hash));
+                }
+                acknowledge(link, call, true);
+            }
+            &Message::CompareDigests(CompareDigests { call, slots }) => {
+                self.send_digests(link, call, slots)?
+            }
+            Message::CompareItems(list) => self.judge_items(link, list, now)?,
+            &Message::Flush(flush) => self.flush(link, flush),
+            Message::Clocks(clocks) => {
+                self.peers.wall_clocks().record(
+                    link.node(),
+                    clocks.wall_ms,
+                    self.worker.clock().wall_ms(),
+                );
+                self.cluster_clock.observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
+            }
+            &Message::RecentReads(reads) => {
+                for (primary, hashes) in &self.reads.mark_as_read(&hashes_of(reads)?, now) {
+                    self.peers.tell(*primary, &Message::Refill(RecentReads { hashes }));
+                }
+            }
+            &Message::Refill(reads) => {
+                self.refills.send(&self.worker, link.node(), &hashes_of(reads)?)
+            }
+            &Message::Namespaces(notice) => self.exchange_namespaces(link, notice)?,
+            Message::OutboxReport(report) => {
+                self.remotes.note_report(link.node(), report, self.cluster_clock.now());
+                if let Some(call) = report.call {
+                    acknowledge(link, call, true);
+                }
+            }
+            Message::HandOverOutbox(HandOverOutbox { call, entries }) => {
+                acknowledge(link, *call, self.remotes.inherit(entries, self.cluster_clock.now()));
+            }
+            Message::SampledAccesses(batch) => self.forecast.receive(link.node(), batch),
+            Message::PathProbe(probe) => acknowledge(link, probe.call, true),
+            &Message::Inspect(Inspect { call, key }) => {
+                let report = &self.inspector.report(key, now);
+                respond(link, &Message::Inspected(Inspected { call, report }));
+            }
+            _ => return Ok(Served::LeftToController),
+        }
+        Ok(Served::Done)
+    }
+
+    /// Sends the replies whose copies were acknowledged, or are overdue.
+    #[inline]
+    pub fn finish_jobs(&mut self) {
+        self.requests.finish_jobs();
+    }
+
+    fn flush(&self, link: &Link, Flush { call, floors, proposal }: Flush<'_>) {
+        let Some(proposal) = proposal else {
+            let is_valid = self.flushes.apply(floors);
+            return acknowledge(link, call, is_valid && !self.worker.router().has_absent_reader());
+        };
+        if let Some(floor) = self.flushes.answer_proposal(link.node(), floors, proposal) {
+            respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &floor.0.to_le_bytes() }));
+        } else {
+            // If the sender's clock is merely behind, its next attempt is in time.
+            respond(link, &Message::Clocks(self.cluster_clock.clocks()));
+            acknowledge(link, call, false);
+        }
+    }
+
+    /// Passes the definitions of namespaces to a node that lacks them, or takes them from it.
+    fn exchange_namespaces(
+        &self,
+        link: &Link,
+        notice: NamespacesNotice<'_>,
+    ) -> Result<(), InvalidMessage> {
+        match notice {
+            NamespacesNotice::Wanted(fingerprint) => {
+                if let Some(list) = self.namespaces.find(fingerprint) {
+                    respond(
+                        link,
+                        &Message::Namespaces(NamespacesNotice::Definitions(&list.to_string())),
+                    );
+                }
+            }
+            NamespacesNotice::Definitions(text) => {
+                self.namespaces
+                    .offer(self.worker.store(), text.parse().map_err(|_| InvalidMessage)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers the first step of a slot sync.
+    fn send_digests(&self, link: &Link, call: u32, slots: &[u8]) -> Result<(), InvalidMessage> {
+        let (slots, rest) = slots.as_chunks();
+        if !rest.is_empty() || slots.len() > SYNC_ENTRIES_MAX {
+            return Err(InvalidMessage);
+        }
+        let slots = slots.iter().map(|slot| u32::from_le_bytes(*slot));
+        // A retired slot takes no copies. The sender tries again, until the purge is over.
+        if slots.clone().any(|slot| self.worker.store().is_retired(slot)) {
+            acknowledge(link, call, false);
+        } else {
+            let bytes: Vec<u8> = slots.flat_map(|slot| self.digest(slot).to_le_bytes()).collect();
+            respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &bytes }));
+        }
+        Ok(())
+    }
+
+    /// A slot whose writes this node does not receive has digest zero. Its items are about to be
+    /// removed, so other nodes must not rely on them.
+    fn digest(&self, slot: u32) -> u64 {
+        let router = self.worker.router();
+        if !router.view(|view| view.receives_slot_writes(slot, router.me())) {
+            return 0;
+        }
+        self.worker.store().digest(slot as usize).unwrap_or_default()
+    }
+
+    /// Answers the second step: which of the listed items this node wants.
+    fn judge_items(
+        &self,
+        link: &Link,
+        list: &CompareItems<'_>,
+        now: Timestamp,
+    ) -> Result<(), InvalidMessage> {
+        if self.worker.router().accepts_copies_from(link.node()) {
+            let verdicts =
+                judge_list(&self.worker, &self.repairs, &self.namespaces, link.node(), list, now);
+            let bytes = &verdicts.map_err(|_| InvalidMessage)?;
+            respond(link, &Message::SyncAnswer(SyncAnswer { call: list.call, bytes }));
+        } else {
+            acknowledge(link, list.call, false);
+        }
+        Ok(())
+    }
+}
+
+fn hashes_of(reads: RecentReads<'_>) -> Result<Vec<KeyHash>, InvalidMessage> {
+    Ok(words(reads.hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash).collect())
+}
+
+/// Decodes at most `max` words of eight bytes.
+pub fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
+    let (words, rest) = bytes.as_chunks();
+    let is_valid = rest.is_empty() && words.len() <= max;
+    is_valid
+        .then(|| words.iter().map(|word| u64::from_le_bytes(*word)).collect())
+        .ok_or(InvalidMessage)
+}

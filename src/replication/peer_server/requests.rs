@@ -1,0 +1,310 @@
+//! Executes the requests that other nodes forward, and replies once their copies are acknowledged.
+
+use crate::cluster_clock::ClusterClock;
+use crate::copies::batch::SentCopies;
+use crate::worker::Worker;
+use crate::worker::accounting::{Accounting, Dialect};
+use crate::worker::replies::{PendingReplies, ReplyBuilder};
+use ringcached_calls::{Replies, Timer, respond, room_on_link, send};
+use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
+use ringcached_protocol::item::{HashedKey, Request, Timestamp};
+use ringcached_store::PREFETCH_MAX;
+use ringcached_sync::Locked;
+use ringcached_telemetry::{Delays, RequestStats};
+use ringcached_wire::{Execute, Message, Reply};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::task::{Wake, Waker};
+
+/// The forwarded requests of one lane.
+pub(super) struct RequestServer {
+    worker: Rc<Worker>,
+    cluster_clock: ClusterClock,
+    stats: Arc<RequestStats>,
+    delays: Arc<Delays>,
+    jobs: BTreeMap<u64, Job>,
+    /// The bytes of all replies that wait for acknowledgements.
+    jobs_bytes: usize,
+    next_job: u64,
+    /// Jobs whose wait may have ended.
+    ready: Arc<ReadyJobs>,
+}
+
+/// The executed requests of one call, whose replies wait until their copies are acknowledged.
+struct Job {
+    link: Arc<Link>,
+    call: u32,
+    replies: PendingReplies,
+    /// The time at which the wait ends in any case, and the timer for it.
+    due: Timestamp,
+    _timer: Timer,
+}
+
+struct ReadyJobs {
+    jobs: Mutex<Vec<u64>>,
+    /// Called for each job that becomes ready.
+    notify: Box<dyn Fn() + Send + Sync>,
+}
+
+struct JobWaker {
+    ready: Arc<ReadyJobs>,
+    job: u64,
+}
+
+impl Wake for JobWaker {
+    fn wake(self: Arc<Self>) {
+        self.ready.jobs.locked().push(self.job);
+        (self.ready.notify)();
+    }
+}
+
+impl RequestServer {
+    pub(super) fn new(
+        worker: &Rc<Worker>,
+        cluster_clock: &ClusterClock,
+        stats: &Arc<RequestStats>,
+        delays: &Arc<Delays>,
+        notify: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
+        let ready = Arc::new(ReadyJobs { jobs: Mutex::default(), notify: Box::new(notify) });
+        Self {
+            worker: Rc::clone(worker),
+            cluster_clock: cluster_clock.clone(),
+            stats: Arc::clone(stats),
+            delays: Arc::clone(delays),
+            jobs: BTreeMap::new(),
+            jobs_bytes: 0,
+            next_job: 0,
+            ready,
+        }
+    }
+
+    pub(super) fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
+        if !self.may_execute(link, message, now) {
+            let mut replies = Replies::default();
+            message.requests.iter().for_each(|_| replies.push(Reply::Refused));
+            return send_replies(link, message.call, &replies);
+        }
+        let replies = self.run(link, message, now);
+        let number = self.next_job;
+        let waker = replies.copies().map(|_| self.waker(number));
+        let Some(waker) = waker.filter(|waker| !replies.is_over(waker)) else {
+            return send_replies(link, message.call, &replies.into_replies());
+        };
+        self.next_job += 1;
+        self.jobs_bytes += replies.value_bytes();
+        let due = now.after_ms(replica_wait_ms(self.worker.rpc().deadline_ms()));
+        let timer = Timer::new(self.worker.rpc().timers());
+        timer.set(due, &waker);
+        let link = Arc::clone(link);
+        self.jobs.insert(number, Job { link, call: message.call, replies, due, _timer: timer });
+    }
+
+    /// Whether this node may execute the requests of a call at all.
+    fn may_execute(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> bool {
+        if self.worker.store().version_time(now).unix_ms() > message.deadline_ms {
+            // If the sender's clock is merely behind, its next attempt is in time.
+            respond(link, &Message::Clocks(self.cluster_clock.clocks()));
+            return false;
+        }
+        self.worker.router().accepts_call(link.node(), message.role, now)
+    }
+
+    /// Executes and counts the requests of a call.
+    fn run(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> PendingReplies {
+        let worker = &*self.worker;
+        let room_bytes_max =
+            room_on_link(link, self.jobs_bytes, self.worker.store().item_bytes_max());
+        let room_bytes = room_bytes_max.min(message.room_bytes as usize);
+        let mut replies = ReplyBuilder::new(worker, message.role, room_bytes);
+        let accounting = Accounting::of_peers(worker);
+        let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
+        let seed = worker.router().seed();
+        let mut keys = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let mut after_first = Some(message.requests.len().saturating_sub(1)).filter(|&it| it > 0);
+        for chunk in message.requests.chunks(PREFETCH_MAX) {
+            keys.clear();
+            keys.extend(chunk.iter().map(|request| HashedKey::new(seed, request.key)));
+            worker.prefetch(keys.iter().map(|key| key.hash));
+            for (forwarded, &key) in chunk.iter().zip(&keys) {
+                let op = forwarded.op.by_other_clock(their_now, now);
+                let request = Request { key, op, wanted: forwarded.wanted };
+                let reply = match forwarded.mirror {
+                    Some(mirror) => replies.execute_for_mirror(&request, link.node(), mirror),
+                    None => replies.execute(&request, None),
+                };
+                match reply {
+                    Reply::Done(response, _) | Reply::ForMirror(response, ..) => {
+                        accounting.record(&request, Dialect::Classic, &response);
+                    }
+                    Reply::Failed(failure) => {
+                        accounting.record_failure(&request, Dialect::Classic, failure);
+                    }
+                    Reply::Refused | Reply::Postponed { .. } => {}
+                }
+                if let Some(requests) = after_first.take() {
+                    replies.expect(requests);
+                }
+            }
+        }
+        replies.finish()
+    }
+
+    /// Sends the replies whose copies were acknowledged, or are overdue.
+    pub(crate) fn finish_jobs(&mut self) {
+        if self.jobs.is_empty() {
+            return self.ready.jobs.locked().clear();
+        }
+        let now = self.worker.clock().now();
+        self.worker.rpc().timers().fire_due(now);
+        let ready = std::mem::take(&mut *self.ready.jobs.locked());
+        for number in ready {
+            let Some(job) = self.jobs.remove(&number) else { continue };
+            let waker = self.waker(number);
+            if now >= job.due || job.replies.is_over(&waker) {
+                self.jobs_bytes -= job.replies.value_bytes();
+                if let Some(copies) = job.replies.copies() {
+                    self.note_wait(copies);
+                }
+                send_replies(&job.link, job.call, &job.replies.into_replies());
+            } else {
+                self.jobs.insert(number, job);
+            }
+        }
+    }
+
+    /// Remembers a long wait for a replica. The node that forwarded the request cannot see it, and
+    /// its slow log would blame this one.
+    fn note_wait(&self, sent: &SentCopies) {
+        let now = self.worker.clock().now();
+        let waited = now.since(sent.at);
+        if self.stats.slow_log.is_slow(waited)
+            && let Some(replica) = sent.slowest_receiver()
+        {
+            self.delays.note_replica_wait(self.worker.number(), replica, waited, now);
+        }
+    }
+
+    fn waker(&self, job: u64) -> Waker {
+        Waker::from(Arc::new(JobWaker { ready: Arc::clone(&self.ready), job }))
+    }
+}
+
+/// How long replies wait for a replica. They go out before the caller gives up, so that only the
+/// writes that need that replica fail, and not all writes of the call.
+fn replica_wait_ms(deadline_ms: u64) -> u64 {
+    let margin_ms = (deadline_ms / 5).min(CALL_MS - PEER_IDLE_MS);
+    deadline_ms.min(CALL_MS) - margin_ms
+}
+
+/// Answers a call with requests. If there is no room for that, its deadline ends it.
+fn send_replies(link: &Link, call: u32, replies: &Replies) {
+    let (executed, large_values) = replies.to_message(call);
+    let _ = send(link, &Message::Executed(executed), &large_values);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer_server::PeerServer;
+    use crate::testing::{NoReports, START_MS, parts_of, tick};
+    use crate::wiring::ReplicationParts;
+    use Summary::{Done, Failed, Postponed, Value};
+    use ringcached_protocol::item::{Failure, Outcome};
+    use ringcached_protocol::memcache::{ItemRequest, Protocol};
+    use ringcached_ring::NodeId;
+    use ringcached_wire::{FRAME_PREFIX_BYTES, ForwardedRequest, Role};
+    use std::sync::atomic::AtomicU64;
+
+    fn only_primary() -> Arc<ReplicationParts> {
+        let parts = parts_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+        tick(&parts, parts.clock.now());
+        parts
+    }
+
+    /// Has a node execute text requests in one call. The replies hold the outcomes, and the lengths
+    /// of the values.
+    fn replies(parts: &Arc<ReplicationParts>, room_bytes: u32, requests: &[&str]) -> Vec<Summary> {
+        let mut server = PeerServer::new(parts, &Worker::new(parts, 0), Arc::new(NoReports), || {});
+        let link = Arc::new(Link::detached(NodeId(1), 1, 8 << 20, || {}));
+        let commands =
+            requests.iter().map(|it| ItemRequest::parse(Protocol::Text, it.as_bytes(), 0));
+        let commands: Vec<_> = commands.map(Option::unwrap).collect();
+        let requests = commands.iter().map(|command| {
+            let value = command.value_in(command.body().unwrap()).unwrap();
+            let (Request { key, op, wanted }, _) = command.translate(value, parts.clock.now());
+            ForwardedRequest { key: key.key, op, wanted, mirror: None }
+        });
+        let call = Execute {
+            call: 1,
+            deadline_ms: u64::MAX,
+            role: Role::Primary,
+            clock_s: parts.clock.now().unix_s(),
+            room_bytes,
+            requests: requests.collect(),
+        };
+        assert!(server.serve(&link, &Message::Execute(call)).is_ok());
+        let answer = link.take_outgoing();
+        let Ok(Message::Executed(executed)) = Message::decode(&answer[FRAME_PREFIX_BYTES..]) else {
+            panic!("the call is not answered");
+        };
+        let summarise = |reply: &Reply<&[u8]>| match *reply {
+            Reply::Done(_, Some(value)) => Value(value.len()),
+            Reply::Done(response, None) => Done(response.outcome),
+            Reply::Failed(failure) => Failed(failure),
+            Reply::Postponed { value_len } => Postponed(value_len),
+            Reply::Refused => panic!("the only node is the primary"),
+            Reply::ForMirror(..) => panic!("no mirror was asked for"),
+        };
+        executed.replies.iter().map(summarise).collect()
+    }
+
+    #[derive(Debug, PartialEq, Eq)]
+    enum Summary {
+        Value(usize),
+        Done(Outcome),
+        Failed(Failure),
+        Postponed(usize),
+    }
+
+    #[test]
+    fn a_value_that_is_too_large_here_deletes_the_old_one() {
+        let large = format!("set k 0 0 {}\r\n{}\r\n", 1 << 20, "x".repeat(1 << 20));
+        assert_eq!(
+            replies(&only_primary(), 9, &["set k 0 0 1\r\na\r\n", &large, "get k\r\n"]),
+            [Done(Outcome::Stored), Failed(Failure::TooLarge), Done(Outcome::NotFound)]
+        );
+    }
+
+    #[test]
+    fn a_value_without_room_holds_back_its_key_and_no_other() {
+        let parts = only_primary();
+        replies(&parts, 0, &["set a 0 0 6\r\naaaaaa\r\n", "set b 0 0 2\r\nbb\r\n"]);
+        let requests = ["get a\r\n", "gat 9 a\r\n", "delete a\r\n", "get b\r\n"];
+        assert_eq!(replies(&parts, 9, &requests), [Value(6), Postponed(6), Postponed(0), Value(2)]);
+        assert_eq!(replies(&parts, 9, &["get a\r\n"]), [Value(6)]);
+        assert_eq!(parts.telemetry.stats.sums_for_peers().cmd_touch, 0);
+    }
+
+    #[test]
+    fn replies_go_out_before_the_deadline_and_before_the_call_ends() {
+        assert_eq!([100, 5000, 60_000].map(replica_wait_ms), [80, 4500, 4500]);
+    }
+
+    #[test]
+    fn a_primary_among_too_few_nodes_only_reads() {
+        let parts = only_primary();
+        parts.authority.set_lacks_write_quorum(true);
+        assert_eq!(
+            replies(&parts, 9, &["set k 0 0 1\r\na\r\n", "delete k noreply\r\n", "get k\r\n"]),
+            [Failed(Failure::TooFewNodes), Failed(Failure::TooFewNodes), Done(Outcome::NotFound)]
+        );
+        let sums = parts.telemetry.stats.sums_for_peers();
+        assert_eq!(
+            (sums.writes_refused, sums.errors(), parts.telemetry.stats.sums().requests()),
+            (2, 2, 0)
+        );
+    }
+}

@@ -1,0 +1,79 @@
+//! Keeps the copies on other nodes up to date.
+//!
+//! Writes reach the other owners as they happen. Whatever else makes two copies differ is mended by
+//! one mechanism, the slot sync. A node syncs some slots of another one in two steps:
+//!
+//! 1. They compare the digests of the slots, and leave out those that are equal.
+//! 2. The sender lists its items by hash and version, and sends those that the receiver asks for
+//!    ([`pass`], [`verdict`]).
+//!
+//! A sync only adds copies. The epochs have removed the outdated ones before it begins.
+//!
+//!
+//! The controller decides when a sync begins, and does the first step. [`transfer`] does the second on
+//! a thread of its own.
+
+pub(crate) mod counters;
+mod in_flight;
+mod pass;
+pub(crate) mod purge;
+pub(crate) mod recent_reads;
+pub(crate) mod refill;
+pub(crate) mod slots;
+pub(crate) mod stale_slots;
+pub(crate) mod transfer;
+pub(crate) mod transfer_limit;
+mod transfer_rate;
+pub(crate) mod transfers;
+pub(crate) mod verdict;
+
+use crate::repair::counters::SyncCounters;
+use crate::repair::purge::Purges;
+use crate::repair::stale_slots::StaleSlots;
+use crate::repair::transfers::Transfers;
+use ringcached_protocol::item::Version;
+use ringcached_telemetry::RecentDrops;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The repairs that this node owes, and those that it has made. Workers find the need for them, the
+/// controller plans them, and the transfer thread carries them out.
+#[derive(Debug, Default)]
+pub struct Repairs {
+    /// The slots in which other nodes may lack writes.
+    pub stale: StaleSlots,
+    /// The syncs that are planned or running.
+    pub transfers: Transfers,
+    /// The totals of all syncs.
+    pub sync_counters: SyncCounters,
+    /// The removal of items that this node must no longer serve.
+    pub purges: Purges,
+    /// Why items were dropped lately.
+    pub drops: RecentDrops,
+    last_own_version: AtomicU64,
+    incomplete_below: AtomicU64,
+}
+
+impl Repairs {
+    pub(crate) fn new(slots: u32) -> Self {
+        Self { stale: StaleSlots::new(slots), ..Self::default() }
+    }
+
+    /// This node may never have had the items below this version, because only absent nodes had them when
+    /// it got their slots.
+    pub(crate) fn incomplete_below(&self) -> Version {
+        Version(self.incomplete_below.load(Ordering::Relaxed))
+    }
+
+    pub fn set_incomplete_below(&self, version: Version) {
+        self.incomplete_below.store(version.0, Ordering::Relaxed);
+    }
+
+    /// The newest version that this node had at its start, or when it last stopped executing.
+    pub(crate) fn last_own_version(&self) -> Version {
+        Version(self.last_own_version.load(Ordering::Relaxed))
+    }
+
+    pub fn set_last_own_version(&self, version: Version) {
+        self.last_own_version.store(version.0, Ordering::Relaxed);
+    }
+}

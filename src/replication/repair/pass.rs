@@ -1,0 +1,372 @@
+//! One pass over this node's memory, for the slot syncs of one or more other nodes.
+//!
+//! The pass lists items by hash and version, and each node answers with a verdict for each item. So
+//! a node that returns with its memory is sent only the values that have changed.
+
+use super::in_flight::InFlight;
+use super::verdict::listed;
+use crate::copies::batch::{CopyBatch, CopyContent};
+use crate::repair::Repairs;
+use crate::repair::transfers::{SyncReason, SyncScope, TransferOutcome};
+use crate::worker::Worker;
+use ringcached_calls::{CallOutcome, Completion};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem};
+use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX};
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+/// Maximum store regions that one step scans: about a millisecond.
+const SCANS_MAX: usize = 32;
+
+/// A step stops scanning at this many entries. One more region must still fit into the list.
+const ENTRIES_HIGH: usize = SYNC_ENTRIES_MAX / 2;
+
+/// Maximum lists that wait for their answers.
+const LISTS_MAX: usize = 64;
+
+/// Maximum bytes of items that are listed, and neither declined nor sent yet. That keeps a link of
+/// ten gigabits busy over 5 ms, and a verdict from getting old.
+const AHEAD_BYTES_MAX: usize = 8 << 20;
+
+/// How often a pass waits to send postponed items again.
+const POSTPONEMENTS_MAX: u8 = 2;
+
+/// What an item counts beside its value.
+const ITEM_BYTES_MIN: usize = 64;
+
+/// What a pass does for one node, and how it has gone so far.
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) node: NodeId,
+    scope: SyncScope,
+    pub(super) outcome: TransferOutcome,
+    /// Items that came too late, and that this node can vouch for once the writes in flight have ended.
+    postponed: Vec<KeyHash>,
+}
+
+impl Part {
+    fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
+        // Tombstones are in no digest.
+        let slots = if item.is_tombstone() { &self.scope.slots } else { &self.scope.differing };
+        slots.contains(slot)
+    }
+
+    pub(super) fn is_periodic(&self) -> bool {
+        self.scope.reason == SyncReason::Periodic
+    }
+}
+
+/// One pass over this node's memory.
+pub(super) struct Pass {
+    repairs: Arc<Repairs>,
+    parts: BTreeMap<NodeId, Part>,
+    walk: FullWalk,
+    /// The walk has covered the whole memory.
+    is_scanned: bool,
+    lists: VecDeque<SentList>,
+    wanted: VecDeque<WantedItem>,
+    sent: InFlight,
+    /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
+    resends_left: usize,
+    postponed_until: Option<Timestamp>,
+    postponements: u8,
+    /// The bytes of all items that were listed, and of those in `lists` and `wanted`.
+    listed_bytes: u64,
+    ahead_bytes: usize,
+    began: Duration,
+}
+
+/// A list that waits for its answer.
+struct SentList {
+    to: NodeId,
+    entries: Vec<Entry>,
+    listed_at: Timestamp,
+    answer: Arc<Completion>,
+}
+
+#[derive(Clone, Copy)]
+struct Entry {
+    hash: KeyHash,
+    bytes: usize,
+}
+
+struct WantedItem {
+    by: NodeId,
+    entry: Entry,
+    listed_at: Timestamp,
+}
+
+impl WantedItem {
+    fn again(by: NodeId, hash: KeyHash, now: Timestamp) -> Self {
+        Self { by, entry: Entry { hash, bytes: 0 }, listed_at: now }
+    }
+}
+
+impl Pass {
+    pub(super) fn new(
+        scopes: impl IntoIterator<Item = (NodeId, SyncScope)>,
+        repairs: &Arc<Repairs>,
+        began: Duration,
+    ) -> Self {
+        let part = |(node, scope)| {
+            (node, Part { node, scope, outcome: TransferOutcome::Done, postponed: Vec::new() })
+        };
+        Self {
+            repairs: Arc::clone(repairs),
+            parts: scopes.into_iter().map(part).collect(),
+            walk: FullWalk::default(),
+            is_scanned: false,
+            lists: VecDeque::new(),
+            wanted: VecDeque::new(),
+            sent: InFlight::default(),
+            resends_left: 0,
+            postponed_until: None,
+            postponements: 0,
+            listed_bytes: 0,
+            ahead_bytes: 0,
+            began,
+        }
+    }
+
+    pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.parts.values()
+    }
+
+    pub(super) fn began(&self) -> Duration {
+        self.began
+    }
+
+    /// How far the pass has come, from 0 to 1.
+    pub(super) fn share_done(&self, worker: &Worker) -> f64 {
+        let walked = if self.is_scanned { 1.0 } else { worker.store().walked(&self.walk) };
+        walked * (1.0 - self.ahead_bytes as f64 / self.listed_bytes.max(1) as f64)
+    }
+
+    /// Whether the pass has no parts left.
+    pub(super) fn is_over(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Handles the answers that have arrived. Returns the parts that have ended.
+    pub(super) fn reap(&mut self, worker: &Worker, waker: &Waker) -> Vec<Part> {
+        while self.lists.front().is_some_and(|list| list.answer.is_over(waker))
+            && let Some(list) = self.lists.pop_front()
+        {
+            self.take_verdicts(&list);
+        }
+        for (node, outcome) in self.sent.reap(waker) {
+            match outcome {
+                CallOutcome::Accepted => {}
+                CallOutcome::Answered(late) => self.want_again(node, &late, worker),
+                CallOutcome::Refused | CallOutcome::NoRoom => {
+                    self.note_outcome(node, TransferOutcome::Refused);
+                }
+                _ => self.note_outcome(node, TransferOutcome::Lost),
+            }
+        }
+        let is_complete = self.is_scanned
+            && self.lists.is_empty()
+            && self.wanted.is_empty()
+            && self.sent.is_empty();
+        for part in self.parts.values_mut().filter(|part| !worker.router().is_live(part.node)) {
+            part.outcome = TransferOutcome::Lost;
+        }
+        let has_ended = |part: &&Part| {
+            is_complete && part.postponed.is_empty() || part.outcome == TransferOutcome::Lost
+        };
+        let ended: Vec<NodeId> =
+            self.parts.values().filter(has_ended).map(|part| part.node).collect();
+        if is_complete {
+            self.resume_postponed(worker.clock().now());
+        }
+        ended.iter().filter_map(|node| self.parts.remove(node)).collect()
+    }
+
+    fn note_outcome(&mut self, node: NodeId, outcome: TransferOutcome) {
+        self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
+    }
+
+    /// Queues the items that have arrived too late. Only their primary can do better at once, and a node
+    /// that has yet to serve isn't kept waiting for the others.
+    fn want_again(&mut self, by: NodeId, hashes: &[u8], worker: &Worker) {
+        let Some(part) = self.parts.get_mut(&by) else { return };
+        let now = worker.clock().now();
+        let may_postpone = self.postponements < POSTPONEMENTS_MAX && worker.router().executes(by);
+        for &hash in hashes.as_chunks().0.iter().take(self.resends_left) {
+            let hash = KeyHash(u64::from_le_bytes(hash));
+            self.resends_left -= 1;
+            if worker.router().is_primary_at(hash, now) {
+                self.wanted.push_back(WantedItem::again(by, hash, now));
+            } else if may_postpone {
+                part.postponed.push(hash);
+                self.postponed_until = Some(now.after_ms(IN_FLIGHT_MS));
+            }
+        }
+    }
+
+    fn resume_postponed(&mut self, now: Timestamp) {
+        if self.postponed_until.take_if(|until| now > *until).is_some() {
+            self.postponements += 1;
+            for (&by, part) in &mut self.parts {
+                self.wanted
+                    .extend(part.postponed.drain(..).map(|hash| WantedItem::again(by, hash, now)));
+            }
+        }
+    }
+
+    /// Whether some items wait for a time, and not for an answer.
+    pub(super) fn has_postponed(&self) -> bool {
+        self.postponed_until.is_some()
+    }
+
+    fn take_verdicts(&mut self, list: &SentList) {
+        self.ahead_bytes -= list.entries.iter().map(|entry| entry.bytes).sum::<usize>();
+        let Some(answer) =
+            list.answer.take_answer().filter(|answer| answer.len() == list.entries.len())
+        else {
+            return self.note_outcome(list.to, TransferOutcome::Lost);
+        };
+        for (&entry, _) in
+            list.entries.iter().zip(&*answer).filter(|&(_, &is_wanted)| is_wanted == 1)
+        {
+            self.ahead_bytes += entry.bytes;
+            self.resends_left += 1;
+            self.wanted.push_back(WantedItem { by: list.to, entry, listed_at: list.listed_at });
+        }
+    }
+
+    /// Whether there is a message to send, and room for it.
+    pub(super) fn can_send(&self) -> bool {
+        self.can_list() || !self.wanted.is_empty() && !self.sent.are_full()
+    }
+
+    fn can_list(&self) -> bool {
+        !self.is_scanned && self.lists.len() < LISTS_MAX && self.ahead_bytes < AHEAD_BYTES_MAX
+    }
+
+    /// Sends the next items or the next list to each node. Returns the bytes that it sent.
+    pub(super) fn send(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> usize {
+        let mut bytes = 0;
+        if self.can_list() {
+            bytes += self.send_lists(worker, now, waker);
+        }
+        if !self.sent.are_full() {
+            bytes += self.send_wanted(worker, now, waker);
+        }
+        bytes
+    }
+
+    fn send_lists(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> usize {
+        let mut bytes = 0;
+        for (to, (entries, items)) in self.scan(worker, now) {
+            let is_periodic = self.parts[&to].is_periodic();
+            let message =
+                |call| Message::CompareItems(CompareItems { call, is_periodic, items: &items });
+            let answer = worker.rpc().call(to, now, message);
+            // This registers the waker. A call that could not be sent is found by the next step.
+            answer.is_over(waker);
+            self.lists.push_back(SentList { to, entries, listed_at: now, answer });
+            bytes += items.len();
+        }
+        bytes
+    }
+
+    /// Scans the next part of the memory. Returns a list for each node, and its encoding.
+    fn scan(&mut self, worker: &Worker, now: Timestamp) -> BTreeMap<NodeId, (Vec<Entry>, Vec<u8>)> {
+        let store = worker.store();
+        let mut lists: BTreeMap<NodeId, (Vec<Entry>, Vec<u8>)> = BTreeMap::new();
+        let mut count = 0;
+        for _ in 0..SCANS_MAX {
+            let has_more = store.list(&mut self.walk, now, |hash, _, item| {
+                let slot = store.slot(hash);
+                for part in self.parts.values().filter(|part| part.lists(slot, item)) {
+                    let listed = listed(hash, item, now);
+                    let bytes = ITEM_BYTES_MIN + item.value_len();
+                    let (entries, encoded) = lists.entry(part.node).or_default();
+                    entries.push(Entry { hash, bytes });
+                    ListedItem::append_to(listed, encoded);
+                    self.listed_bytes += bytes as u64;
+                    self.ahead_bytes += bytes;
+                    count += 1;
+                }
+            });
+            self.is_scanned = !has_more;
+            if count >= ENTRIES_HIGH || !self.can_list() {
+                break;
+            }
+        }
+        lists
+    }
+
+    /// Sends the next of the wanted items, as they are now.
+    fn send_wanted(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> usize {
+        let sequence = worker.epoch_sequence();
+        let mut total_bytes = 0;
+        for batch in self.take_wanted(worker, now).into_values().filter(|it| !it.is_empty()) {
+            let bytes = batch.bytes();
+            self.repairs.transfers.count(batch.calls());
+            let sent = worker.send_copies(&batch, sequence, now);
+            // This registers the waker. If the call is already over, it could not be sent.
+            let is_over = sent.completion.is_over(waker);
+            self.sent.push(sent, if is_over { 0 } else { bytes });
+            total_bytes += bytes;
+        }
+        total_bytes
+    }
+
+    /// Puts wanted items into batches until one is full. Each batch has those that were current until
+    /// the same version.
+    fn take_wanted(&mut self, worker: &Worker, now: Timestamp) -> BTreeMap<Version, CopyBatch> {
+        let mut batches = BTreeMap::new();
+        let Some(first) = self.wanted.front() else { return batches };
+        // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
+        let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
+        let store = worker.store();
+
+        let fence = LazyCell::new(|| store.fence(now));
+        let mut repaired = 0;
+        for number in 0..self.wanted.len() {
+            if number % PREFETCH_MAX == 0 {
+                let next = self.wanted.iter().take(PREFETCH_MAX);
+                store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
+            }
+            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else { break };
+            self.ahead_bytes -= entry.bytes;
+            let Some(part) = self.parts.get(&by) else { continue };
+            // The ring may have changed since the sync began.
+            if !worker.router().receives_writes(entry.hash, worker.router().me()) {
+                continue;
+            }
+            // A busy receiver has forgotten a write of the last seconds in most slots. Only the primary can
+            // promise that it wasn't one of this key.
+            let current_until = if known_at == now && worker.router().is_primary_at(entry.hash, now)
+            {
+                *fence
+            } else {
+                store.delivered_until(known_at)
+            };
+            let batch = batches
+                .entry(current_until)
+                .or_insert_with(|| CopyBatch::for_transfer(current_until));
+            let added = store.find(entry.hash, now, |key, item| {
+                let copies = worker.copies_of(key, item);
+                let content = worker.router().view(|view| {
+                    CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
+                });
+                batch.add_transferred(by, key.bytes(), item, content);
+                content
+            });
+            repaired += u64::from(added == Some(CopyContent::Whole) && part.is_periodic());
+            if batch.is_full() {
+                break;
+            }
+        }
+        self.repairs.sync_counters.count_repaired(repaired);
+        batches
+    }
+}

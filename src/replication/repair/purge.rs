@@ -1,0 +1,80 @@
+//! The walk that frees the memory of retired items. The controller asks for it, and the transfer
+//! thread carries it out. They share no lock, because that thread runs at low priority.
+
+use ringcached_store::{FullWalk, Store};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Maximum store regions that one step scans: about a millisecond.
+const SCANS_MAX: usize = 4;
+
+/// How far the purges of this node have come.
+#[derive(Debug, Default)]
+pub struct Purges {
+    requested: AtomicU64,
+    /// The last request that was followed by a whole walk.
+    finished: AtomicU64,
+    steps: AtomicU64,
+    hidden_slots: AtomicU64,
+    for_remotes: AtomicU64,
+}
+
+impl Purges {
+    /// An estimate of the items that this node has flushed, from this cluster or from an old memcached,
+    /// because the two may have been out of step.
+    pub fn dropped_for_remotes(&self) -> u64 {
+        self.for_remotes.load(Ordering::Relaxed)
+    }
+
+    pub fn count_for_remote(&self, items: u64) {
+        self.for_remotes.fetch_add(items, Ordering::Relaxed);
+    }
+
+    /// The slots whose older items are hidden until a node that is down returns.
+    pub fn hidden_slots(&self) -> u64 {
+        self.hidden_slots.load(Ordering::Relaxed)
+    }
+
+    pub fn set_hidden_slots(&self, slots: u64) {
+        self.hidden_slots.store(slots, Ordering::Relaxed);
+    }
+
+    /// Asks for a walk over all items that are retired by now.
+    pub fn request(&self) {
+        self.requested.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub fn are_finished(&self) -> bool {
+        self.finished.load(Ordering::Acquire) == self.requested.load(Ordering::Acquire)
+    }
+
+    /// The steps of all purges so far.
+    pub fn steps(&self) -> u64 {
+        self.steps.load(Ordering::Relaxed)
+    }
+}
+
+/// The transfer thread's position in the purge.
+#[derive(Debug, Default)]
+pub(crate) struct PurgeWalk {
+    request: u64,
+    walk: FullWalk,
+}
+
+impl PurgeWalk {
+    /// Continues the walk, or starts it again after a new request. Returns whether there is more to
+    /// do.
+    pub(crate) fn step(&mut self, purges: &Purges, store: &Store) -> bool {
+        if purges.are_finished() {
+            return false;
+        }
+        let request = purges.requested.load(Ordering::Acquire);
+        if request != self.request {
+            *self = Self { request, walk: FullWalk::default() };
+        }
+        purges.steps.fetch_add(1, Ordering::Relaxed);
+        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk).more) {
+            purges.finished.store(request, Ordering::Release);
+        }
+        !purges.are_finished()
+    }
+}

@@ -1,0 +1,50 @@
+//! Brings back the replicas of items that have become hot, in namespaces with `copies=hot`.
+//!
+//! A replica asks when it hears of repeated reads of an item that it lacks. Nothing is retried: if the
+//! item is still being read, the next report leads to the next request.
+
+use crate::authority::Primary;
+use crate::copies::batch::{CopyBatch, CopyContent, SentCopies};
+use crate::worker::Worker;
+use ringcached_namespace::Copies;
+use ringcached_ring::{KeyHash, NodeId};
+use std::collections::BTreeMap;
+
+/// The refills that this node has in flight. They share a link with leases and ring changes, so each
+/// replica gets one batch at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Refills(BTreeMap<NodeId, SentCopies>);
+
+impl Refills {
+    /// Sends a replica as many of these items as fit into a batch.
+    pub(crate) fn send(&mut self, worker: &Worker, to: NodeId, hashes: &[KeyHash]) {
+        self.0.retain(|_, sent| !sent.completion.is_complete());
+        if self.0.contains_key(&to) || !worker.router().executes(to) {
+            return;
+        }
+        let store = worker.store();
+        let now = worker.now();
+        let sequence = worker.epoch_sequence();
+        let mut batch = CopyBatch::for_refill(store.fence(now));
+        for &hash in hashes {
+            // Only the primary knows that no write below the fence is still on its way.
+            if worker.router().primary_for_read(hash) != Primary::Me
+                || !worker.router().receives_writes(hash, to)
+            {
+                continue;
+            }
+            store.find(hash, now, |key, item| {
+                if worker.copies_of(key, item) == Copies::Hot {
+                    batch.add_transferred(to, key.bytes(), item, CopyContent::Whole);
+                    worker.counters().replicas_refilled.add(1);
+                }
+            });
+            if batch.is_full() {
+                break;
+            }
+        }
+        if !batch.is_empty() {
+            self.0.insert(to, worker.send_copies(&batch, sequence, now));
+        }
+    }
+}

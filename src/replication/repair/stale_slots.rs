@@ -1,0 +1,376 @@
+//! Stale slots: which copies on other nodes may lack writes. Marks take a few bits
+//! for each slot and node, and store no items.
+//!
+//! While a node is down, workers mark a slot for every write, without a lock.
+
+use super::slots::{SharedSlotSet, SlotSet};
+use super::transfers::TransferOutcome;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::{Locked, Published};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+/// Milliseconds between two attempts to sync a node. After a lost sync, the pauses start short and
+/// double: during a heal, its receiver was usually just finishing a purge, and clients are waiting.
+const SYNC_PAUSE_MS: u64 = 1000;
+const FIRST_PAUSE_MS: u64 = 50;
+
+/// Number of attempts to send a node items that it refuses for lack of room. After that the sync
+/// counts as done: the node has dropped its older copies of them.
+pub(crate) const SYNC_TRIES: u32 = 3;
+
+/// The slots whose copies on other nodes may be older than this node's.
+#[derive(Debug, Default)]
+pub struct StaleSlots {
+    /// The number of slots on the ring.
+    slots: u32,
+    /// An entry stays until its node is forgotten, because a worker may be about to mark it.
+    copies: Published<BTreeMap<NodeId, Arc<StaleCopies>>>,
+}
+
+/// The copies of one node that may lack writes.
+#[derive(Debug)]
+struct StaleCopies {
+    /// The marks since the last sync began.
+    new: SharedMarks,
+    /// The marks that a sync has taken. They stay here until one succeeds.
+    taken: SharedMarks,
+    attempts: Mutex<SyncAttempts>,
+}
+
+#[derive(Debug)]
+struct SharedMarks {
+    may_differ: SharedSlotSet,
+    missed: SharedSlotSet,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SyncAttempts {
+    is_running: bool,
+    /// How often in a row the node has refused items.
+    refusals: u32,
+    pause_ms: u64,
+    /// The time of the next attempt after a sync that failed.
+    retry_at: Option<Timestamp>,
+}
+
+/// The slots in which a node may lack writes.
+#[derive(Clone, Debug, Default)]
+pub struct Marks {
+    /// All of them.
+    pub slots: SlotSet,
+    /// Those in which a write of this node is known not to have arrived. Equal digests prove nothing
+    /// for them, because a change of expiry is in no digest.
+    pub missed: SlotSet,
+}
+
+impl SharedMarks {
+    fn new(slots: u32) -> Self {
+        Self { may_differ: SharedSlotSet::new(slots), missed: SharedSlotSet::new(slots) }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.may_differ.is_empty() && self.missed.is_empty()
+    }
+
+    fn snapshot(&self) -> Marks {
+        let missed = self.missed.snapshot();
+        let mut slots = self.may_differ.snapshot();
+        slots.insert_all(&missed);
+        Marks { slots, missed }
+    }
+
+    fn move_to(&self, other: &Self) {
+        self.may_differ.move_to(&other.may_differ);
+        self.missed.move_to(&other.missed);
+    }
+
+    fn clear(&self) {
+        self.may_differ.clear();
+        self.missed.clear();
+    }
+}
+
+impl StaleCopies {
+    fn new(slots: u32) -> Self {
+        let attempts = Mutex::default();
+        Self { new: SharedMarks::new(slots), taken: SharedMarks::new(slots), attempts }
+    }
+
+    /// Marks only ever move from the first of these to the second, so a reader misses none.
+    fn marks(&self) -> [&SharedMarks; 2] {
+        [&self.new, &self.taken]
+    }
+
+    fn snapshot(&self) -> Marks {
+        let [mut all, taken] = self.marks().map(SharedMarks::snapshot);
+        all.slots.insert_all(&taken.slots);
+        all.missed.insert_all(&taken.missed);
+        all
+    }
+
+    fn has_marks(&self) -> bool {
+        !self.marks().into_iter().all(SharedMarks::is_empty)
+    }
+
+    fn attempts(&self) -> SyncAttempts {
+        *self.attempts.locked()
+    }
+
+    fn is_clean(&self) -> bool {
+        !self.has_marks() && !self.attempts().is_running
+    }
+}
+
+impl SyncAttempts {
+    /// Whether the node keeps refusing items.
+    fn are_refused(self) -> bool {
+        self.refusals >= SYNC_TRIES
+    }
+}
+
+impl StaleSlots {
+    /// Creates the marks for a ring with this many slots.
+    pub(crate) fn new(slots: u32) -> Self {
+        Self { slots, ..Self::default() }
+    }
+
+    /// Marks slots that a node has to get, as far as they differ. The next sync begins at once.
+    pub fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
+        self.add(node, slots, |marks| &marks.may_differ);
+        self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            attempts.refusals = 0;
+            attempts.retry_at = None;
+        });
+    }
+
+    /// Marks slots in which a node missed a write.
+    pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
+        self.add(node, slots, |marks| &marks.missed);
+    }
+
+    pub(crate) fn mark_keys_missed(&self, node: NodeId, keys: &[KeyHash]) {
+        self.mark_missed(
+            node,
+            keys.iter().map(|key| key.slot(u64::BITS - self.slots.ilog2()) as u32),
+        );
+    }
+
+    /// Whether a node has missed a write that it has not been sent since.
+    pub fn has_missed(&self, node: NodeId) -> bool {
+        let has_missed = |copies: &StaleCopies| {
+            copies.marks().iter().any(|it| !it.missed.is_empty())
+                && !copies.attempts().are_refused()
+        };
+        self.look(node, has_missed).unwrap_or(false)
+    }
+
+    /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
+    pub fn begin_sync(&self, node: NodeId) -> Marks {
+        let begin = |copies: &StaleCopies| {
+            copies.attempts.locked().is_running = true;
+            copies.new.move_to(&copies.taken);
+            copies.taken.snapshot()
+        };
+        self.look(node, begin).unwrap_or_default()
+    }
+
+    /// Ends the sync of a node. If it has failed, its marks count again after a pause.
+    pub fn end_sync(&self, node: NodeId, outcome: TransferOutcome, now: Timestamp) {
+        self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            attempts.is_running = false;
+            attempts.pause_ms = if outcome == TransferOutcome::Lost {
+                (2 * attempts.pause_ms).clamp(FIRST_PAUSE_MS, SYNC_PAUSE_MS)
+            } else {
+                SYNC_PAUSE_MS
+            };
+            attempts.retry_at = Some(now.after_ms(attempts.pause_ms));
+            attempts.refusals += u32::from(outcome == TransferOutcome::Refused);
+            let is_over = match outcome {
+                TransferOutcome::Done => true,
+                TransferOutcome::Refused => attempts.are_refused(),
+                TransferOutcome::Lost => false,
+            };
+            if is_over {
+                copies.taken.clear();
+            }
+            if outcome == TransferOutcome::Done || !copies.has_marks() {
+                *attempts = SyncAttempts::default();
+            }
+        });
+    }
+
+    /// The number of stale slots of a node, including those of the sync in progress.
+    pub fn count(&self, node: NodeId) -> u32 {
+        self.look(node, StaleCopies::snapshot).map_or(0, |marks| marks.slots.len())
+    }
+
+    /// Whether a node has everything that this one has for it, or keeps refusing the rest.
+    pub fn is_synced(&self, node: NodeId) -> bool {
+        self.look(node, |copies| copies.is_clean() || copies.attempts().are_refused())
+            .unwrap_or(true)
+    }
+
+    /// Whether no node has stale slots.
+    pub fn are_all_synced(&self) -> bool {
+        self.copies.load().values().all(|copies| copies.is_clean())
+    }
+
+    #[cfg(test)]
+    pub fn has(&self, node: NodeId, slot: u32) -> bool {
+        self.look(node, |copies| copies.snapshot().slots.contains(slot)).unwrap_or(false)
+    }
+
+    /// The nodes that have had stale slots, and have not been forgotten since.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        self.copies.load().keys().copied().collect()
+    }
+
+    /// All stale slots by node, including those of syncs in progress.
+    pub fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
+        let all = self.copies.load();
+        let stale = all.iter().filter(|(_, copies)| !copies.is_clean());
+        stale.map(|(&node, copies)| (node, copies.snapshot().slots)).collect()
+    }
+
+    /// The nodes whose sync may begin.
+    pub fn due(&self, now: Timestamp) -> Vec<NodeId> {
+        let is_due = |copies: &StaleCopies| {
+            let SyncAttempts { is_running, retry_at, .. } = copies.attempts();
+            copies.has_marks() && !is_running && retry_at.is_none_or(|at| now >= at)
+        };
+        let all = self.copies.load();
+        all.iter().filter(|(_, copies)| is_due(copies)).map(|(&node, _)| node).collect()
+    }
+
+    /// Removes the marks of a node whose copies no longer count. A sync in progress still ends by
+    /// [`StaleSlots::end_sync`].
+    pub fn forget(&self, node: NodeId) {
+        let is_running = self.look(node, |copies| {
+            let mut attempts = copies.attempts.locked();
+            copies.marks().into_iter().for_each(SharedMarks::clear);
+            *attempts = SyncAttempts { is_running: attempts.is_running, ..SyncAttempts::default() };
+            attempts.is_running
+        });
+        if is_running == Some(false) {
+            self.copies.update(|all| all.remove(&node));
+        }
+    }
+
+    #[inline]
+    fn look<R>(&self, node: NodeId, look: impl FnOnce(&StaleCopies) -> R) -> Option<R> {
+        self.copies.load().get(&node).map(|copies| look(copies))
+    }
+
+    fn add(
+        &self,
+        node: NodeId,
+        slots: impl IntoIterator<Item = u32>,
+        kind: impl Fn(&SharedMarks) -> &SharedSlotSet,
+    ) {
+        let mut slots = slots.into_iter().peekable();
+        if slots.peek().is_some() && self.look(node, |_| ()).is_none() {
+            let copies = Arc::new(StaleCopies::new(self.slots));
+            self.copies.update(|all| _ = all.entry(node).or_insert(Arc::clone(&copies)));
+        }
+        self.look(node, |copies| kind(&copies.new).add(slots));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::START_MS;
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
+
+    const NODE: NodeId = NodeId(2);
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(START_MS + ms)
+    }
+
+    fn listed(slots: &SlotSet) -> Vec<u32> {
+        slots.iter().collect()
+    }
+
+    #[test]
+    fn slots_are_stale_until_their_sync_has_ended() {
+        let stale = StaleSlots::new(256);
+        stale.mark(NODE, [3, 255, 3]);
+        stale.mark(NodeId(3), []);
+        assert_eq!((stale.count(NODE), stale.due(at(0))), (2, vec![NODE]));
+        assert_eq!(listed(&stale.begin_sync(NODE).slots), [3, 255]);
+        stale.mark_missed(NODE, [9]);
+        assert_eq!(listed(&stale.lacking()[&NODE]), [3, 9, 255]);
+        assert_eq!(stale.count(NODE), 3);
+        assert!(stale.due(at(0)).is_empty(), "one sync at a time");
+        stale.end_sync(NODE, TransferOutcome::Done, at(0));
+        assert!(stale.has_missed(NODE) && !stale.has(NODE, 3) && stale.due(at(0)) == [NODE]);
+        assert_eq!(listed(&stale.begin_sync(NODE).missed), [9]);
+        stale.end_sync(NODE, TransferOutcome::Done, at(0));
+        assert!(stale.is_synced(NODE) && stale.are_all_synced());
+    }
+
+    #[test]
+    fn workers_do_not_wait_for_the_threads_that_sync() {
+        let stale = StaleSlots::new(256);
+        stale.mark(NODE, [3]);
+        let copies = Arc::clone(&stale.copies.load()[&NODE]);
+        let held = copies.attempts.locked();
+        let (done, result) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                stale.mark_missed(NODE, [9]);
+                done.send([3, 4, 9].map(|slot| stale.has(NODE, slot))).unwrap();
+            });
+            let result = result.recv_timeout(Duration::from_secs(20));
+            drop(held);
+            assert_eq!(result, Ok([true, false, true]));
+        });
+    }
+
+    #[test]
+    fn a_node_that_is_forgotten_during_its_sync_gets_no_marks_back() {
+        let stale = StaleSlots::new(256);
+        stale.mark_missed(NODE, [3]);
+        stale.begin_sync(NODE);
+        stale.forget(NODE);
+        assert!(!stale.has(NODE, 3) && !stale.is_synced(NODE));
+        stale.end_sync(NODE, TransferOutcome::Lost, at(0));
+        assert!(stale.are_all_synced());
+        stale.forget(NODE);
+        assert_eq!(stale.nodes(), []);
+    }
+
+    /// The number of attempts, with pauses between them, until a sync with this outcome is given up.
+    fn attempts(outcome: TransferOutcome) -> u32 {
+        let stale = StaleSlots::new(256);
+        stale.mark_missed(NODE, [7]);
+        let mut attempts = 0;
+        while !stale.is_synced(NODE) && attempts < 10 {
+            let ms = u64::from(attempts) * SYNC_PAUSE_MS;
+            assert!(stale.has_missed(NODE) && stale.due(at(ms)) == [NODE]);
+            assert_eq!(listed(&stale.begin_sync(NODE).missed), [7]);
+            stale.end_sync(NODE, outcome, at(ms));
+            let pause_ms = match outcome {
+                TransferOutcome::Lost => SYNC_PAUSE_MS.min(FIRST_PAUSE_MS << attempts),
+                _ => SYNC_PAUSE_MS,
+            };
+            assert!(stale.due(at(ms + pause_ms - 1)).is_empty());
+            assert_eq!(stale.due(at(ms + pause_ms)).is_empty(), stale.is_synced(NODE));
+            attempts += 1;
+        }
+        attempts
+    }
+
+    #[test]
+    fn a_lost_sync_is_repeated_for_ever_and_a_refused_one_a_few_times() {
+        assert_eq!(attempts(TransferOutcome::Lost), 10);
+        assert_eq!(attempts(TransferOutcome::Refused), SYNC_TRIES);
+    }
+}

@@ -1,0 +1,247 @@
+//! Carries out slot syncs: opens their links, and runs their passes over the memory. One pass serves
+//! all nodes that wait when it begins. The total rate adapts so that clients do not notice.
+//!
+//! A pass is as slow as its slowest receiver. A node that missed a few writes must not wait for a
+//! node that is being filled, so several passes may run at once. The periodic check gives way to all
+//! of them.
+//!
+//! Bulk data would delay the requests on a shared link. So syncs use a link of their own if the
+//! other node has an address for it.
+
+use super::pass::Pass;
+use super::transfer_rate::TransferRate;
+use crate::authority::Authority;
+use crate::repair::Repairs;
+use crate::repair::purge::PurgeWalk;
+use crate::repair::transfers::{CheckState, SyncScope, TransferProgress};
+use crate::wiring::ReplicationParts;
+use crate::worker::Worker;
+use ringcached_calls::Peers;
+use ringcached_links::LaneLinks;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_telemetry::RequestStats;
+use ringcached_wire::BULK_LANE;
+use std::collections::BTreeMap;
+use std::mem;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+/// Maximum passes over the memory that send items at a time.
+const PASSES_MAX: usize = 4;
+
+/// Milliseconds that a sync waits for a link of its own. After that it shares the main link.
+const BULK_LINK_MS: u64 = 1000;
+
+/// Milliseconds that an idle transfer link is kept.
+const BULK_LINK_PAUSE_MS: u64 = 10_000;
+
+/// When to call [`SlotTransfer::step`] again. Earlier times are less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NextStep {
+    /// At once, after other tasks have run.
+    AtOnce,
+    /// After this time, or when the waker is woken.
+    After(Duration),
+    /// When the waker is woken.
+    WhenWoken,
+}
+
+/// The interval at which open and awaited links are checked. A new link also wakes the thread.
+const LINK_CHECK: Duration = Duration::from_millis(100);
+
+/// Carries out the slot syncs of this node. Belongs to the transfer thread.
+pub struct SlotTransfer {
+    worker: Rc<Worker>,
+    authority: Arc<Authority>,
+    repairs: Arc<Repairs>,
+    peers: Arc<Peers>,
+    stats: Arc<RequestStats>,
+    /// The links for slot transfers. Without them, all messages use the first link to a node.
+    links: Option<Arc<LaneLinks>>,
+    rate: TransferRate,
+    /// Syncs that wait for their link, and the time of their request.
+    waiting: BTreeMap<NodeId, (SyncScope, Timestamp)>,
+    passes: Vec<Pass>,
+    /// The pass of the periodic check.
+    check: Option<Pass>,
+    purge: PurgeWalk,
+    /// Nodes with an open link, and the time of its last use.
+    open_links: BTreeMap<NodeId, Timestamp>,
+}
+
+impl SlotTransfer {
+    /// Creates the sender of a node's slot transfers. Without `links` it uses those of the
+    /// controller.
+    #[must_use]
+    pub fn new(
+        parts: &ReplicationParts,
+        worker: &Rc<Worker>,
+        links: Option<Arc<LaneLinks>>,
+    ) -> Self {
+        Self {
+            worker: Rc::clone(worker),
+            authority: Arc::clone(&parts.authority),
+            repairs: Arc::clone(&parts.repairs),
+            peers: Arc::clone(&parts.peers),
+            stats: Arc::clone(&parts.telemetry.stats),
+            links,
+            rate: TransferRate::new(parts.config.move_limit),
+            waiting: BTreeMap::new(),
+            passes: Vec::new(),
+            check: None,
+            purge: PurgeWalk::default(),
+            open_links: BTreeMap::new(),
+        }
+    }
+
+    /// Continues all syncs, and the purge. Returns when to call it again.
+    pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
+        // After a stall, the control thread first has to find out whether this node was away.
+        if !self.authority.has_ticked_lately(now) {
+            return NextStep::After(LINK_CHECK);
+        }
+        self.begin_passes(now);
+        self.close_idle_links(now);
+        let mut next_step = self.step_passes(now, waker);
+
+        if self.purge.step(&self.repairs.purges, self.worker.store()) {
+            next_step = NextStep::AtOnce;
+        }
+        if !self.waiting.is_empty() || !self.open_links.is_empty() {
+            next_step = next_step.min(NextStep::After(LINK_CHECK));
+        }
+        next_step
+    }
+
+    fn begin_passes(&mut self, now: Timestamp) {
+        for (to, scope) in self.repairs.transfers.take_requested() {
+            self.open_link(to, now);
+            self.waiting.insert(to, (scope, now));
+        }
+        if self.passes.len() < PASSES_MAX {
+            let ready = self.take_ready(now);
+            let progress =
+                ready.iter().map(|(to, scope)| TransferProgress::new(*to, scope.differing.len()));
+            self.repairs.transfers.begin(progress);
+            let pass = self.new_pass(ready.into_iter());
+            self.passes.extend(pass);
+        }
+        let check = self.repairs.transfers.take_check();
+        if !check.is_empty() {
+            for &to in check.keys() {
+                self.open_link(to, now);
+            }
+            self.check = self.new_pass(check.into_iter());
+        }
+        // What the check has compared may be out of date when the other passes are over.
+        if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
+            self.repairs.transfers.end_check(CheckState::Interrupted);
+        }
+    }
+
+    fn new_pass(&mut self, scopes: impl Iterator<Item = (NodeId, SyncScope)>) -> Option<Pass> {
+        let mut scopes = scopes.peekable();
+        scopes.peek()?;
+        let began = self.worker.clock().elapsed();
+        if self.passes.is_empty() {
+            self.rate.begin(&self.stats.wait_times, began);
+        }
+        Some(Pass::new(scopes, &self.repairs, began))
+    }
+
+    /// Takes the syncs whose link is ready or has timed out.
+    fn take_ready(&mut self, now: Timestamp) -> Vec<(NodeId, SyncScope)> {
+        let is_ready = |&(node, (_, since)): &(&NodeId, &(SyncScope, Timestamp))| {
+            let is_link_pending =
+                self.open_links.contains_key(node) && now < since.after_ms(BULK_LINK_MS);
+            !is_link_pending || self.peers.has_bulk_link(*node)
+        };
+        let ready: Vec<NodeId> =
+            self.waiting.iter().filter(is_ready).map(|(&node, _)| node).collect();
+        ready.into_iter().filter_map(|node| Some((node, self.waiting.remove(&node)?.0))).collect()
+    }
+
+    fn open_link(&mut self, to: NodeId, now: Timestamp) {
+        let address = self.peers.bulk_address(to).filter(|_| self.worker.store().stats().items > 0);
+        if let (Some(links), Some((address, generation))) = (&self.links, address) {
+            links.add_peer(to, BULK_LANE, address, generation);
+            self.open_links.insert(to, now);
+        }
+    }
+
+    fn close_idle_links(&mut self, now: Timestamp) {
+        let parts = self.passes.iter().chain(&self.check).flat_map(Pass::parts);
+        let in_use = parts.map(|part| part.node).chain(self.waiting.keys().copied());
+        for node in in_use {
+            self.open_links.entry(node).and_modify(|last| *last = now);
+        }
+        self.open_links.retain(|node, last| {
+            let stays = now < last.after_ms(BULK_LINK_PAUSE_MS);
+            if let Some(links) = self.links.as_ref().filter(|_| !stays) {
+                links.disconnect_lane(*node, BULK_LANE);
+            }
+            stays
+        });
+    }
+
+    fn step_passes(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
+        let mut next_step = NextStep::WhenWoken;
+        if self.passes.is_empty() && self.check.is_none() {
+            return next_step;
+        }
+        self.rate.adapt(&self.stats.wait_times, self.worker.clock().elapsed());
+        let mut passes = mem::take(&mut self.passes);
+        let mut check = self.check.take();
+        for pass in passes.iter_mut().chain(&mut check) {
+            next_step = next_step.min(self.step_pass(pass, now, waker));
+        }
+        passes.retain(|pass| !pass.is_over());
+        if !passes.is_empty() {
+            // Each pass comes first once, and may then send as much as the rate allows.
+            passes.rotate_left(1);
+        }
+        let transfers = &self.repairs.transfers;
+        if check.take_if(|check| check.is_over()).is_some() {
+            transfers.end_check(CheckState::Done);
+        }
+        transfers.set_bytes_per_s(self.rate.bytes_per_s().filter(|_| !passes.is_empty()));
+        self.passes = passes;
+        self.check = check;
+        next_step
+    }
+
+    /// Sends one message to each node of a pass, if the window and the rate allow it.
+    fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
+        // The next check finds what a periodic one has left.
+        for part in pass.reap(&self.worker, waker).iter().filter(|part| !part.is_periodic()) {
+            self.repairs.transfers.end(part.node);
+            self.repairs.stale.end_sync(part.node, part.outcome, now);
+        }
+        if pass.is_over() {
+            return NextStep::AtOnce;
+        }
+        let transfers = &self.repairs.transfers;
+        let at = self.worker.clock().elapsed();
+
+        let took = at.saturating_sub(pass.began());
+        let receivers = pass.parts().map(|part| part.node);
+        transfers.update_progress(receivers, pass.share_done(&self.worker), took);
+        if !pass.can_send() || transfers.is_paused() {
+            return if pass.has_postponed() {
+                NextStep::After(LINK_CHECK)
+            } else {
+                NextStep::WhenWoken
+            };
+        }
+        let wait = self.rate.wait(at);
+        if !wait.is_zero() {
+            return NextStep::After(wait);
+        }
+        // One message for each step: it leaves while it is still in the cache.
+        self.rate.take(pass.send(&self.worker, now, waker), at);
+        NextStep::AtOnce
+    }
+}

@@ -1,0 +1,346 @@
+//! The rate of slot transfers: as fast as possible without slowing clients down, or as configured.
+
+use crate::copies::batch::BATCH_BYTES_HIGH;
+use crate::repair::transfer_limit::TransferLimit;
+use ringcached_access::FullAt;
+use ringcached_telemetry::{WaitHistogram, WaitTimes};
+use std::time::Duration;
+
+/// Initial bytes per second of slot transfers, if the node finds the rate by itself. It adapts to
+/// the latency that clients see.
+const SLOT_TRANSFER_BYTES_PER_S_INITIAL: u64 = 8 << 20;
+
+/// Minimum bytes per second of slot transfers, so that a node that is always busy makes progress
+/// too: a hundred gigabytes in a day.
+const SLOT_TRANSFER_BYTES_PER_S_MIN: u64 = 1 << 20;
+
+/// Maximum bytes per second of slot transfers.
+const SLOT_TRANSFER_BYTES_PER_S_MAX: u64 = 2 << 30;
+
+/// Milliseconds after which the transfer rate is adapted to the latency of clients.
+const SLOT_TRANSFER_ADJUST_MS: u64 = 100;
+
+/// Maximum milliseconds after which the transfer rate is adapted, if there are few requests to
+/// measure.
+const SLOT_TRANSFER_ADJUST_MS_MAX: u64 = 500;
+
+/// The number of batches from which on their waiting times are meaningful.
+const BATCHES_MIN: u64 = 20;
+
+/// The number of batches from which on the usual waiting time is known.
+const USUAL_BATCHES_MIN: u64 = 100;
+
+/// The waiting time that counts as slow while the usual one is unknown, and the least that ever
+/// counts as slow. Shorter delays happen by chance.
+const SLOW_US: u64 = 5000;
+const SLOW_US_LEAST: u64 = 250;
+
+/// The time after the last transfer from which on the waiting times count as usual again.
+const QUIET: Duration = Duration::from_secs(40);
+
+/// The time at the minimum rate after which the waiting times count as usual. Clients do not notice
+/// that rate.
+const AT_LEAST: Duration = Duration::from_secs(10);
+
+/// Controls the rate of slot transfers.
+#[derive(Debug)]
+pub(crate) struct TransferRate {
+    limit: TransferLimit,
+    bytes_per_s: u64,
+    /// Each sent byte takes one token.
+    bucket: FullAt,
+    /// A batch that waits for longer than this counts as slow.
+    slow_us: u64,
+    adapted_at: Duration,
+    counts: WaitHistogram,
+    /// The last time at which a transfer was running.
+    last_active: Option<Duration>,
+    /// The time since which the rate is at its minimum, and the histogram at that time.
+    at_least: Option<(Duration, WaitHistogram)>,
+}
+
+impl TransferRate {
+    pub(crate) fn new(limit: TransferLimit) -> Self {
+        let bytes_per_s = match limit {
+            TransferLimit::Auto => SLOT_TRANSFER_BYTES_PER_S_INITIAL,
+            TransferLimit::BytesPerS(bytes) => bytes,
+            TransferLimit::None => u64::MAX,
+        };
+        Self {
+            limit,
+            bytes_per_s,
+            bucket: FullAt::default(),
+            slow_us: SLOW_US,
+            adapted_at: Duration::ZERO,
+            counts: WaitHistogram::default(),
+            last_active: None,
+            at_least: None,
+        }
+    }
+
+    /// Starts to control the rate of a new transfer.
+    pub(crate) fn begin(&mut self, wait_times: &WaitTimes, at: Duration) {
+        if self.last_active.is_none_or(|last_active| at >= last_active + QUIET) {
+            self.slow_us = slow_us(&wait_times.lately()).unwrap_or(SLOW_US);
+        }
+        self.at_least = None;
+        if self.limit == TransferLimit::Auto {
+            self.set(SLOT_TRANSFER_BYTES_PER_S_INITIAL);
+        }
+        self.adapted_at = at;
+        self.counts = wait_times.counts();
+    }
+
+    /// Adapts the rate to the waiting times of clients. Call it regularly during a transfer.
+    pub(crate) fn adapt(&mut self, wait_times: &WaitTimes, at: Duration) {
+        self.last_active = Some(at);
+        let elapsed = at.saturating_sub(self.adapted_at);
+        if self.limit != TransferLimit::Auto
+            || elapsed < Duration::from_millis(SLOT_TRANSFER_ADJUST_MS)
+        {
+            return;
+        }
+        let counts = wait_times.counts();
+        let recent = counts.since(&self.counts);
+        let batches = recent.total();
+        let slow = recent.longer_than(self.slow_us);
+        if (1..BATCHES_MIN).contains(&batches)
+            && elapsed < Duration::from_millis(SLOT_TRANSFER_ADJUST_MS_MAX)
+        {
+            return;
+        }
+        self.adapted_at = at;
+        self.counts = counts;
+        self.update_slow_us(wait_times, at, &counts);
+        let bytes_per_s = self.bytes_per_s;
+        self.set(match slow {
+            // There are no clients that could notice.
+            0 if batches == 0 => bytes_per_s * 2,
+            _ if slow * 100 <= batches => bytes_per_s / 8 * 9,
+            // Among few batches, one may be slow by chance.
+            _ if slow * 40 <= batches || slow == 1 && batches <= 2 * BATCHES_MIN => bytes_per_s,
+            _ => bytes_per_s / 2,
+        });
+    }
+
+    /// Adapts the usual waiting time during a long transfer: clients may become faster, or may be
+    /// slow even though almost nothing is transferred.
+    fn update_slow_us(&mut self, wait_times: &WaitTimes, at: Duration, counts: &WaitHistogram) {
+        if let Some(lately) = slow_us(&wait_times.lately()).filter(|us| us * 2 < self.slow_us) {
+            self.slow_us = lately;
+        }
+        match (&self.at_least, self.bytes_per_s) {
+            (Some((since, before)), SLOT_TRANSFER_BYTES_PER_S_MIN) if at >= *since + AT_LEAST => {
+                self.slow_us = slow_us(&counts.since(before)).unwrap_or(self.slow_us);
+                self.at_least = Some((at, *counts));
+            }
+            (Some(_), SLOT_TRANSFER_BYTES_PER_S_MIN) => {}
+            (None, SLOT_TRANSFER_BYTES_PER_S_MIN) => self.at_least = Some((at, *counts)),
+            _ => self.at_least = None,
+        }
+    }
+
+    fn set(&mut self, bytes_per_s: u64) {
+        self.bytes_per_s =
+            bytes_per_s.clamp(SLOT_TRANSFER_BYTES_PER_S_MIN, SLOT_TRANSFER_BYTES_PER_S_MAX);
+    }
+
+    /// The current rate limit; `None` if there is none.
+    pub(crate) fn bytes_per_s(&self) -> Option<u64> {
+        (self.limit != TransferLimit::None).then_some(self.bytes_per_s)
+    }
+
+    /// Counts bytes that are sent now.
+    pub(crate) fn take(&mut self, bytes: usize, at: Duration) {
+        self.bucket = self.bucket.spend(self.cost_ns(bytes as u64), at.as_nanos() as u64);
+    }
+
+    /// How long to wait before more may be sent.
+    pub(crate) fn wait(&self, at: Duration) -> Duration {
+        // The bucket holds these bytes. They make up for a timer that fires some milliseconds late.
+        let burst = (self.bytes_per_s / 200).clamp(16 << 10, 2 * BATCH_BYTES_HIGH as u64);
+        let lacks_ns = self.bucket.lacks_ns(at.as_nanos() as u64);
+        Duration::from_nanos(lacks_ns.saturating_sub(self.cost_ns(burst)))
+    }
+
+    fn cost_ns(&self, bytes: u64) -> u64 {
+        Duration::from_secs_f64(bytes as f64 / self.bytes_per_s as f64).as_nanos() as u64
+    }
+}
+
+/// The waiting time that counts as slow: 1.5 times the 99th percentile. `None` if there are too few
+/// batches.
+fn slow_us(usual: &WaitHistogram) -> Option<u64> {
+    (usual.total() >= USUAL_BATCHES_MIN).then(|| (usual.p99_us() * 3 / 2).max(SLOW_US_LEAST))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// Records this many batches with this waiting time.
+    fn record(wait_times: &WaitTimes, batches: u64, took_us: u64) {
+        (0..batches).for_each(|_| wait_times.note(Duration::from_micros(took_us), ms(1)));
+    }
+
+    /// A rate control that knows a usual waiting time of 1 ms.
+    fn rate_with_usual_1_ms(wait_times: &WaitTimes) -> TransferRate {
+        record(wait_times, 1000, 1000);
+        let mut rate = TransferRate::new(TransferLimit::Auto);
+        rate.begin(wait_times, ms(1000));
+        rate
+    }
+
+    /// The rate before and after this many batches with the usual and with a long waiting time.
+    fn after(usual: u64, slow: u64) -> (u64, u64) {
+        let wait_times = WaitTimes::default();
+        let mut rate = rate_with_usual_1_ms(&wait_times);
+        let before = rate.bytes_per_s;
+        record(&wait_times, usual, 1000);
+        record(&wait_times, slow, 4000);
+        rate.adapt(&wait_times, ms(1000 + SLOT_TRANSFER_ADJUST_MS));
+        (before, rate.bytes_per_s)
+    }
+
+    #[test]
+    fn the_rate_grows_until_clients_slow_down() {
+        for (usual, slow) in [(0, 0), (20, 0), (1000, 0), (1000, 10)] {
+            let (before, now) = after(usual, slow);
+            assert!(now > before, "{usual} {slow}: {before} {now}");
+        }
+        for (usual, slow) in [(1000, 15), (30, 1)] {
+            let (before, now) = after(usual, slow);
+            assert_eq!(now, before, "{usual} {slow}");
+        }
+        for (usual, slow) in [(1000, 100), (20, 2), (0, 50)] {
+            let (before, now) = after(usual, slow);
+            assert!(now < before, "{usual} {slow}: {before} {now}");
+        }
+    }
+
+    #[test]
+    fn with_few_batches_the_rate_adapts_later() {
+        let wait_times = WaitTimes::default();
+        let mut rate = rate_with_usual_1_ms(&wait_times);
+        record(&wait_times, 3, 50_000);
+        rate.adapt(&wait_times, ms(1000 + SLOT_TRANSFER_ADJUST_MS));
+        assert_eq!(rate.bytes_per_s, SLOT_TRANSFER_BYTES_PER_S_INITIAL);
+        rate.adapt(&wait_times, ms(1000 + SLOT_TRANSFER_ADJUST_MS_MAX));
+        assert_eq!(rate.bytes_per_s, SLOT_TRANSFER_BYTES_PER_S_INITIAL / 2);
+    }
+
+    #[test]
+    fn the_rate_stays_within_its_bounds() {
+        let wait_times = WaitTimes::default();
+        let mut rate = rate_with_usual_1_ms(&wait_times);
+        let mut at = ms(1000);
+        for (usual, slow, bound) in
+            [(100, 0, SLOT_TRANSFER_BYTES_PER_S_MAX), (0, 100, SLOT_TRANSFER_BYTES_PER_S_MIN)]
+        {
+            for _ in 0..60 {
+                record(&wait_times, usual, 1000);
+                record(&wait_times, slow, 4000);
+                at += ms(SLOT_TRANSFER_ADJUST_MS);
+                rate.adapt(&wait_times, at);
+            }
+            assert_eq!(rate.bytes_per_s(), Some(bound));
+        }
+    }
+
+    #[test]
+    fn waiting_times_during_a_transfer_do_not_count_as_usual() {
+        let wait_times = WaitTimes::default();
+        let mut rate = rate_with_usual_1_ms(&wait_times);
+        let slow_us = rate.slow_us;
+        rate.adapt(&wait_times, ms(2000));
+        record(&wait_times, 100_000, 50_000);
+        rate.begin(&wait_times, ms(3000));
+        assert_eq!(rate.slow_us, slow_us);
+        rate.begin(&wait_times, ms(2000) + QUIET);
+        assert!(rate.slow_us > 50_000);
+    }
+
+    #[test]
+    fn the_usual_waiting_time_is_updated_during_a_long_transfer() {
+        let wait_times = WaitTimes::default();
+        let mut rate = rate_with_usual_1_ms(&wait_times);
+        let mut at = ms(1000);
+        let mut run = |rate: &mut TransferRate, took_us, rounds| {
+            for _ in 0..rounds {
+                (0..100).for_each(|_| wait_times.note(Duration::from_micros(took_us), at));
+                at += ms(SLOT_TRANSFER_ADJUST_MS);
+                rate.adapt(&wait_times, at);
+            }
+        };
+        run(&mut rate, 8000, 30);
+        assert_eq!(rate.bytes_per_s, SLOT_TRANSFER_BYTES_PER_S_MIN);
+        // Clients are just as slow at the minimum rate, so the transfer is not the cause.
+        run(&mut rate, 8000, 200);
+        assert!(rate.bytes_per_s > SLOT_TRANSFER_BYTES_PER_S_INITIAL, "{}", rate.bytes_per_s);
+        // The busy hours are over, and clients become faster.
+        run(&mut rate, 500, 400);
+        assert!(rate.slow_us < 2000, "{}", rate.slow_us);
+    }
+
+    #[test]
+    fn without_enough_batches_a_default_counts_as_slow() {
+        let wait_times = WaitTimes::default();
+        let mut rate = TransferRate::new(TransferLimit::Auto);
+        record(&wait_times, USUAL_BATCHES_MIN - 1, 100_000);
+        rate.begin(&wait_times, ms(1));
+        assert_eq!(rate.slow_us, SLOW_US);
+        record(&wait_times, 100_000, 10);
+        rate.begin(&wait_times, ms(2));
+        assert_eq!(rate.slow_us, SLOW_US_LEAST);
+    }
+
+    #[test]
+    fn the_rate_is_kept() {
+        let mut rate = TransferRate::new(TransferLimit::BytesPerS(10_000_000));
+        let mut at = ms(5000);
+        let mut sent = 0_u64;
+        while at < ms(6000) {
+            while rate.wait(at).is_zero() {
+                rate.take(1000, at);
+                sent += 1000;
+            }
+            at += rate.wait(at).max(Duration::from_micros(1));
+        }
+        assert!((10_000_000..=10_060_000).contains(&sent), "{sent}");
+    }
+
+    #[test]
+    fn a_pause_allows_only_one_burst() {
+        // At this rate a burst takes a second.
+        const BURST: usize = 16 << 10;
+        let mut rate = TransferRate::new(TransferLimit::BytesPerS(BURST as u64));
+        rate.take(BURST, ms(0));
+        assert_eq!(rate.wait(ms(0)), ms(0));
+        rate.take(BURST, ms(0));
+        assert_eq!(rate.wait(ms(0)), ms(1000));
+        // The sent bytes fit the rate again, and the rest of the pause gives no second burst.
+        rate.take(6 * BURST, ms(20_000));
+        assert_eq!(rate.wait(ms(20_000)), ms(5000));
+        assert_eq!(rate.wait(ms(25_000)), ms(0));
+    }
+
+    #[test]
+    fn a_configured_rate_does_not_adapt() {
+        let wait_times = WaitTimes::default();
+        for (limit, bytes_per_s) in
+            [(TransferLimit::BytesPerS(1000), Some(1000)), (TransferLimit::None, None)]
+        {
+            let mut rate = TransferRate::new(limit);
+            rate.begin(&wait_times, ms(1000));
+            record(&wait_times, 1000, 100_000);
+            rate.adapt(&wait_times, ms(9000));
+            assert_eq!(rate.bytes_per_s(), bytes_per_s);
+            rate.take(1 << 30, ms(9000));
+            assert_eq!(rate.wait(ms(9000)).is_zero(), limit == TransferLimit::None);
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! The queue of slot transfers, with the scope and the progress of each. The controller adds them on
+//! the control thread, and the transfer thread carries them out.
+
+use super::slots::SlotSet;
+use crate::copies::batch::CopyCall;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The slot transfers to other nodes, with their progress.
+#[derive(Debug, Default)]
+pub struct Transfers {
+    state: Mutex<TransferState>,
+    wakeup: Notify,
+    items: AtomicU64,
+    bytes: AtomicU64,
+    is_paused: AtomicBool,
+    /// The current rate limit; zero if nothing is transferred or no limit applies.
+    bytes_per_s: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct TransferState {
+    requested: BTreeMap<NodeId, SyncScope>,
+    /// The periodic check, until the transfer thread takes it.
+    check: BTreeMap<NodeId, SyncScope>,
+    check_state: CheckState,
+    running: BTreeMap<NodeId, TransferProgress>,
+}
+
+/// What has become of the last periodic check.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CheckState {
+    Running,
+    #[default]
+    Done,
+    /// It gave way to a more urgent transfer.
+    Interrupted,
+}
+
+/// The progress of a slot transfer to one node.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct TransferProgress {
+    /// The receiver.
+    pub to: NodeId,
+    /// The number of slots whose items are transferred.
+    pub slots: u32,
+    /// The part of this node's memory that was scanned so far, from 0 to 1.
+    pub share_done: f64,
+    /// Items sent so far.
+    pub items: u64,
+    /// Bytes sent so far.
+    pub bytes: u64,
+    /// The average rate since the start of the transfer.
+    pub bytes_per_s: u64,
+    /// The estimated seconds until the end; `None` if that is not known yet.
+    pub left_s: Option<f64>,
+}
+
+impl TransferProgress {
+    pub fn new(to: NodeId, slots: u32) -> Self {
+        Self { to, slots, share_done: 0.0, items: 0, bytes: 0, bytes_per_s: 0, left_s: None }
+    }
+
+    /// Updates the estimate after a part of the memory was scanned.
+    fn update_progress(&mut self, share_done: f64, elapsed: Duration) {
+        let took_s = elapsed.as_secs_f64();
+        self.share_done = share_done;
+        self.bytes_per_s = (self.bytes as f64 / took_s.max(0.001)) as u64;
+        self.left_s = (share_done > 0.0).then(|| took_s * (1.0 - share_done).max(0.0) / share_done);
+    }
+}
+
+/// How a transfer ended, the best outcome first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TransferOutcome {
+    /// All items were accepted.
+    Done,
+    /// The node refused some items.
+    Refused,
+    /// A message was not answered.
+    Lost,
+}
+
+impl Transfers {
+    /// Requests a transfer. No other transfer to this node may be in progress.
+    pub fn request(&self, to: NodeId, scope: SyncScope) {
+        self.state.locked().requested.insert(to, scope);
+        self.wakeup.notify_one();
+    }
+
+    /// Takes all transfers that were requested since the last call.
+    pub(crate) fn take_requested(&self) -> BTreeMap<NodeId, SyncScope> {
+        std::mem::take(&mut self.state.locked().requested)
+    }
+
+    /// Requests the periodic check of these slots.
+    pub fn request_check(&self, scopes: BTreeMap<NodeId, SyncScope>) {
+        let mut state = self.state.locked();
+        state.check_state = if scopes.is_empty() { CheckState::Done } else { CheckState::Running };
+        state.check = scopes;
+        self.wakeup.notify_one();
+    }
+
+    pub(crate) fn take_check(&self) -> BTreeMap<NodeId, SyncScope> {
+        std::mem::take(&mut self.state.locked().check)
+    }
+
+    pub(crate) fn end_check(&self, state: CheckState) {
+        self.state.locked().check_state = state;
+    }
+
+    pub fn check_state(&self) -> CheckState {
+        self.state.locked().check_state
+    }
+
+    pub fn end(&self, to: NodeId) {
+        self.state.locked().running.remove(&to);
+    }
+
+    /// Pauses all slot transfers. Messages in flight still arrive.
+    pub fn pause(&self) {
+        self.is_paused.store(true, Ordering::Relaxed);
+    }
+
+    /// Resumes slot transfers after a pause.
+    pub fn resume(&self) {
+        self.is_paused.store(false, Ordering::Relaxed);
+        self.wake();
+    }
+
+    /// Whether slot transfers are paused.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed)
+    }
+
+    /// The progress of each running transfer.
+    #[must_use]
+    pub fn progress(&self) -> Vec<TransferProgress> {
+        self.state.locked().running.values().copied().collect()
+    }
+
+    /// The current rate limit, if a transfer is running and a limit applies.
+    #[must_use]
+    pub fn bytes_per_s(&self) -> Option<u64> {
+        Some(self.bytes_per_s.load(Ordering::Relaxed)).filter(|&bytes| bytes > 0)
+    }
+
+    pub(crate) fn set_bytes_per_s(&self, bytes_per_s: Option<u64>) {
+        self.bytes_per_s.store(bytes_per_s.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
+        self.state.locked().running.extend(running.map(|it| (it.to, it)));
+    }
+
+    /// Updates the progress of these transfers after a part of the memory was scanned.
+    pub(crate) fn update_progress(
+        &self,
+        nodes: impl Iterator<Item = NodeId>,
+        share_done: f64,
+        elapsed: Duration,
+    ) {
+        let mut state = self.state.locked();
+        for node in nodes {
+            if let Some(progress) = state.running.get_mut(&node) {
+                progress.update_progress(share_done, elapsed);
+            }
+        }
+    }
+
+    /// Counts messages that were sent. Only the transfer thread calls this.
+    pub(crate) fn count(&self, calls: &[CopyCall]) {
+        let mut state = self.state.locked();
+        for call in calls {
+            let (items, bytes) = call.size();
+            self.items.fetch_add(items as u64, Ordering::Relaxed);
+            self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+            if let Some(progress) = state.running.get_mut(&call.receiver()) {
+                progress.items += items as u64;
+                progress.bytes += bytes as u64;
+            }
+        }
+    }
+
+    /// Wakes the transfer thread.
+    pub fn wake(&self) {
+        self.wakeup.notify_one();
+    }
+
+    /// Waits until the transfer thread is woken.
+    pub async fn woken(&self) {
+        self.wakeup.notified().await;
+    }
+
+    /// Items and bytes sent to other nodes since the start. Repeated items count again.
+    pub fn counts(&self) -> (u64, u64) {
+        (self.items.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+}
+
+/// Why slots are synced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SyncReason {
+    /// The node joins or returns, becomes an owner, or has missed a write.
+    #[default]
+    Stale,
+    /// Nothing is known to be missing. The sync gives way to all others, and nothing waits for it.
+    Periodic,
+}
+
+/// The slots of one sync, after the comparison of their digests.
+#[derive(Clone, Debug, Default)]
+pub struct SyncScope {
+    pub reason: SyncReason,
+    /// All slots of the sync.
+    pub slots: SlotSet,
+    /// Those whose items may differ.
+    pub differing: SlotSet,
+}
+
+impl SyncScope {
+    /// Stale slots that were not compared.
+    pub fn all_of(slots: SlotSet) -> Self {
+        Self { differing: slots.clone(), slots, ..Self::default() }
+    }
+}

@@ -1,0 +1,192 @@
+//! The receiver's part in a slot sync: it says which of the listed items it wants.
+
+use crate::namespaces::Namespaces;
+use crate::repair::Repairs;
+use crate::worker::Worker;
+use crate::worker::executor::EXPIRY_SLACK_S;
+use ringcached_cluster::Primaries;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
+use ringcached_wire::{CompareItems, DecodeError, ListedItem};
+
+/// The entry for an item or a tombstone of this node.
+pub(super) fn listed(hash: KeyHash, item: &StoredItem<'_>, now: Timestamp) -> ListedItem {
+    let meta = item.meta();
+    ListedItem {
+        hash,
+        version: meta.version,
+        left_s: meta.expiry.to_left(now),
+        is_tombstone: item.is_tombstone(),
+        is_won: meta.recache.won,
+    }
+}
+
+/// Answers a list of items with one byte for each, which says whether this node wants it.
+///
+/// # Errors
+/// If the list is invalid.
+pub(crate) fn judge_list(
+    worker: &Worker,
+    repairs: &Repairs,
+    namespaces: &Namespaces,
+    from: NodeId,
+    message: &CompareItems<'_>,
+    now: Timestamp,
+) -> Result<Vec<u8>, DecodeError> {
+    let items: Vec<ListedItem> = ListedItem::read_list(message.items)?.collect();
+    let store = worker.store();
+    let me = worker.router().me();
+    let has_spared_items = !namespaces.table().is_fully_replicated();
+    let is_taking_over = |hash| {
+        has_spared_items
+            && worker.router().view(|view| {
+                view.is_changing()
+                    && view.primary(hash) != Some(me)
+                    && Primaries::of(view).includes(hash, me)
+            })
+    };
+    let copies_added_at = namespaces.copies_added_at();
+    let is_full = store.is_nearly_full();
+    let had_from = repairs.incomplete_below();
+    let had_until =
+        if worker.router().executes(me) { Version(u64::MAX) } else { repairs.last_own_version() };
+    let was_spared =
+        |item: &ListedItem| item.version <= copies_added_at || is_taking_over(item.hash);
+    let judge = Judge {
+        store,
+        may_have_evicted: &|item| {
+            is_full
+                && (had_from..=had_until).contains(&item.version)
+                && worker.router().owns(item.hash)
+                && !was_spared(item)
+        },
+        is_periodic: message.is_periodic,
+        is_sender_current: !worker.router().is_syncing(from),
+        floor: store.flush_floor(now),
+        now,
+    };
+    let mut verdicts = Vec::with_capacity(items.len());
+    for items in items.chunks(PREFETCH_MAX) {
+        let hashes: Vec<KeyHash> = items.iter().map(|item| item.hash).collect();
+        store.prefetch(&hashes);
+        verdicts.extend(items.iter().map(|item| u8::from(judge.wants(item))));
+    }
+    Ok(verdicts)
+}
+
+/// What this node knows when it judges one list.
+struct Judge<'a> {
+    store: &'a Store,
+    /// Whether this node has probably evicted an item that it lacks, and would evict others to take it back.
+    may_have_evicted: &'a dyn Fn(&ListedItem) -> bool,
+    is_periodic: bool,
+    /// Whether the sender has seen all changes of expiry.
+    is_sender_current: bool,
+    floor: Version,
+    now: Timestamp,
+}
+
+impl Judge<'_> {
+    fn wants(&self, theirs: &ListedItem) -> bool {
+        let &ListedItem { hash, version, is_tombstone, .. } = theirs;
+        match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
+            _ if version <= self.floor => false,
+            Some(mine) => self.is_older(&mine, theirs),
+            None if version > self.store.forgotten().highest(self.store.slot(hash)) => true,
+            None => !(self.is_periodic || is_tombstone || (self.may_have_evicted)(theirs)),
+        }
+    }
+
+    fn is_older(&self, mine: &ListedItem, theirs: &ListedItem) -> bool {
+        if mine.version != theirs.version || mine.is_tombstone || theirs.is_tombstone {
+            // Of equal versions the delete wins, as it does when copies are merged.
+            return (mine.version, mine.is_tombstone) < (theirs.version, theirs.is_tombstone);
+        }
+        let has_other_expiry = (mine.left_s == 0) != (theirs.left_s == 0)
+            || mine.left_s.abs_diff(theirs.left_s) > EXPIRY_SLACK_S;
+        // A periodic check runs both ways, and neither node knows which expiry is the newer one.
+        let takes_expiry = has_other_expiry && !self.is_periodic;
+        self.is_sender_current && (takes_expiry || theirs.is_won && !mine.is_won)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{START_MS, parts_of};
+    use crate::wiring::ReplicationParts;
+    use ringcached_protocol::item::{Expiry, Key, RecacheState, ReplicatedBody, ReplicatedItem};
+    use ringcached_store::{CopySource, MergeOutcome};
+    use std::rc::Rc;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    const OTHER: NodeId = NodeId(2);
+    const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
+
+    /// A node that serves all slots, and its only item, which has version 20 and 100 s to live.
+    fn node_with_item() -> (Arc<ReplicationParts>, Rc<Worker>, ListedItem) {
+        let parts = parts_of(&[NodeId(1), OTHER], &Arc::new(AtomicU64::new(START_MS)));
+
+        let worker = Worker::new(&parts, 0);
+        let key = worker.router().hashed(Key::new(b"key").unwrap());
+        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let expiry = Expiry::after(100, NOW);
+        let copied = ReplicatedItem { version: Version(20), expiry, body: Some(body) };
+        parts.store.merge(key, NOW, &copied);
+        let item = parts.store.find(key.hash, NOW, |_, item| listed(key.hash, item, NOW));
+        (parts, worker, item.unwrap())
+    }
+
+    fn wants(parts: &ReplicationParts, item: ListedItem, is_periodic: bool) -> bool {
+        let mut items = Vec::new();
+        item.append_to(&mut items);
+        let message = CompareItems { call: 0, is_periodic, items: &items };
+        judge_list(&Worker::new(parts, 0), &parts.repairs, &parts.namespaces, OTHER, &message, NOW)
+            .unwrap()
+            == [1]
+    }
+
+    #[test]
+    fn a_node_wants_only_what_is_newer_than_its_copy() {
+        let (parts, _, item) = node_with_item();
+        let cases = [
+            (item, false),
+            (ListedItem { version: Version(19), ..item }, false),
+            (ListedItem { version: Version(21), ..item }, true),
+            (ListedItem { is_tombstone: true, ..item }, true),
+            (ListedItem { is_won: true, ..item }, true),
+            (ListedItem { left_s: item.left_s - 1, ..item }, false),
+            (ListedItem { left_s: 10, ..item }, true),
+            (ListedItem { left_s: 0, ..item }, true),
+        ];
+        for (theirs, expected) in cases {
+            assert_eq!(wants(&parts, theirs, false), expected, "{theirs:?}");
+        }
+    }
+
+    #[test]
+    fn a_periodic_check_does_not_push_back_what_was_evicted() {
+        let (parts, _, item) = node_with_item();
+        assert!(parts.store.discard(item.hash, item.version));
+        parts.store.forgotten().raise(parts.store.slot(item.hash), Version(30));
+        assert!(wants(&parts, item, false));
+        assert!(!wants(&parts, item, true));
+        assert!(wants(&parts, ListedItem { version: Version(31), ..item }, true));
+    }
+
+    #[test]
+    fn an_older_tombstone_does_not_vouch_for_an_item() {
+        let (parts, worker, item) = node_with_item();
+        let key = worker.router().hashed(Key::new(b"key").unwrap());
+        let tombstone = ReplicatedItem { version: Version(24), expiry: Expiry::Never, body: None };
+        parts.store.merge(key, NOW, &tombstone);
+        parts.store.forgotten().raise(parts.store.slot(item.hash), Version(30));
+        let version = Version(25);
+        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let copied = ReplicatedItem { version, body: Some(body), ..tombstone };
+        let source = CopySource { current_until: Version(26), has_current_expiry: true };
+        assert_eq!(parts.store.merge_from(key, NOW, &copied, source), MergeOutcome::Late);
+    }
+}

@@ -1,0 +1,234 @@
+//! One thread's view of the ring: who owns a key, and who may execute it.
+
+use crate::authority::{Authority, Primary};
+use crate::copies::readers::Readers;
+use crate::repair::slots::SlotSet;
+use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
+use ringcached_protocol::item::{HashedKey, Key, Timestamp};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_sync::{Published, Subscriber};
+use ringcached_telemetry::Clock;
+use ringcached_wire::Role;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The place where the current view is published.
+pub type SharedView = Published<ClusterView>;
+
+/// Answers questions about keys, slots and nodes. During a batch it keeps to one view, and otherwise
+/// it uses the latest. What this node may do is decided by [`Authority`].
+#[derive(Debug)]
+pub struct Router {
+    me: NodeId,
+    view: RefCell<Subscriber<ClusterView>>,
+    authority: Arc<Authority>,
+    readers: Arc<Readers>,
+    clock: Arc<Clock>,
+    /// When the current batch first checked its lease for a read.
+    first_read_at: Cell<Option<Timestamp>>,
+}
+
+impl Router {
+    /// Creates a router for the calling thread.
+    pub fn new(
+        me: NodeId,
+        view: &SharedView,
+        authority: &Arc<Authority>,
+        readers: &Arc<Readers>,
+        clock: &Arc<Clock>,
+    ) -> Self {
+        Self {
+            me,
+            view: RefCell::new(view.reader()),
+            authority: Arc::clone(authority),
+            readers: Arc::clone(readers),
+            clock: Arc::clone(clock),
+            first_read_at: Cell::default(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn begin_batch(&self) {
+        self.view.borrow_mut().pin();
+    }
+
+    #[inline]
+    pub fn end_batch(&self) {
+        self.first_read_at.set(None);
+        self.view.borrow_mut().unpin();
+    }
+
+    /// This node's ID.
+    #[inline]
+    pub fn me(&self) -> NodeId {
+        self.me
+    }
+
+    /// Looks a key up in the ring. The result is good until the current batch ends.
+    #[inline]
+    pub fn place(&self, hash: KeyHash) -> PlacedKey {
+        self.view(|view| view.place(hash))
+    }
+
+    /// Looks at the cluster view: that of the current batch, or else the latest.
+    #[inline]
+    pub fn view<R>(&self, look: impl FnOnce(&ClusterView) -> R) -> R {
+        look(self.view.borrow_mut().view())
+    }
+
+    /// The seed with which all nodes hash keys.
+    #[inline]
+    pub fn seed(&self) -> u64 {
+        self.view(|view| view.read_table().seed())
+    }
+
+    /// Hashes a key as all nodes do.
+    pub fn hashed<'k>(&self, key: Key<'k>) -> HashedKey<'k> {
+        HashedKey::new(self.seed(), key)
+    }
+
+    /// The primary of a key at this moment.
+    pub fn primary(&self, key: impl OnRing) -> Primary {
+        self.view(|view| self.authority.primary(view, key, || self.clock.now()))
+    }
+
+    /// The primary of a key, for a request of the current batch that never writes. That saves
+    /// reading the clock again.
+    ///
+    /// It is safe because all requests of a batch arrive before it begins. A write that another
+    /// node executes after the first read runs concurrently with all of them. A reply without it is
+    /// as correct as one with it, however long the batch takes.
+    #[inline]
+    pub fn primary_for_read(&self, key: impl OnRing) -> Primary {
+        self.view(|view| self.authority.primary(view, key, || self.first_read_at()))
+    }
+
+    /// Whether this node alone may execute for a key. It is for work outside of a batch.
+    pub(crate) fn is_primary_at(&self, key: impl OnRing, now: Timestamp) -> bool {
+        self.view(|view| self.authority.primary(view, key, || now)) == Primary::Me
+    }
+
+    #[inline]
+    fn first_read_at(&self) -> Timestamp {
+        let at = self.first_read_at.get().unwrap_or_else(|| self.clock.now());
+        self.first_read_at.set(Some(at));
+        at
+    }
+
+    /// Whether a read of the current batch may be answered from a copy on this node.
+    #[inline]
+    pub fn has_read_lease(&self, key: impl OnRing) -> bool {
+        self.view(|view| self.authority.has_read_lease(view, key, self.first_read_at()))
+    }
+
+    /// Whether a node that is down may still answer reads, by a lease from this one. Nobody tells it of
+    /// a flush.
+    pub fn has_absent_reader(&self) -> bool {
+        self.readers.any(|node| !self.is_live(node))
+    }
+
+    /// Whether this node is one of the owners of a key.
+    #[inline]
+    pub fn owns(&self, key: impl OnRing) -> bool {
+        self.view(|view| view.read_owners(key).iter().any(|owner| view.node(owner) == self.me))
+    }
+
+    /// Whether this node may answer a read in place of a primary that does not.
+    pub fn may_read_copy(&self, key: impl OnRing) -> bool {
+        self.view(|view| view.may_answer_reads(key, self.me))
+    }
+
+    /// See [`Authority::accepts_call`].
+    pub(crate) fn accepts_call(&self, from: NodeId, role: Role, now: Timestamp) -> bool {
+        self.view(|view| self.authority.accepts_call(view, from, role, now))
+    }
+
+    /// The slots that this node owns together with each other node that executes.
+    pub fn shared_slots(&self) -> BTreeMap<NodeId, SlotSet> {
+        let mut reader = self.view.borrow_mut();
+        let view = reader.view();
+        let mut shared: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
+        let Some(me) = view.roster().index_of(self.me) else { return shared };
+        for (slot, owners) in (0..).zip(view.read_table().slots()) {
+            let others =
+                owners.iter().filter(|&owner| owner != me && view.roster().executes(owner));
+            for owner in others.filter(|_| owners.contains(me)) {
+                shared.entry(view.node(owner)).or_default().insert(slot);
+            }
+        }
+        shared
+    }
+
+    /// Whether `node` keeps copies.
+    pub fn is_live(&self, node: NodeId) -> bool {
+        self.view(|view| view.roster().is_available(node))
+    }
+
+    /// Whether this node accepts copies from `node`.
+    pub(crate) fn accepts_copies_from(&self, node: NodeId) -> bool {
+        self.view(|view| view.roster().accepts_writes_from(node))
+    }
+
+    /// The slots that a node owns by the ring for reads, as far as this one receives their writes.
+    pub fn slots_of(&self, node: NodeId) -> Vec<u32> {
+        self.view(|view| {
+            let kept: SlotSet = view.slots_kept_by(self.me).into_iter().collect();
+            view.slots_of(node).into_iter().filter(|&slot| kept.contains(slot)).collect()
+        })
+    }
+
+    /// The slots that another node owns on either ring, as far as this one receives their writes.
+    pub fn slots_kept_with(&self, node: NodeId) -> Vec<u32> {
+        self.view(|view| {
+            let me = self.me;
+            let mut slots = view.slots_of_any(|other| other == node);
+            if !view.is_returning(me) {
+                let kept: SlotSet = view.slots_kept_by(me).into_iter().collect();
+                slots.retain(|&slot| kept.contains(slot));
+            }
+            slots
+        })
+    }
+
+    /// How many copies of each key the ring asks for.
+    pub fn copies_per_key(&self) -> usize {
+        self.view(|view| view.read_table().owners(KeyHash(0)).len())
+    }
+
+    /// Whether a primary sends some writes to more than one node. During a ring change, the future
+    /// owners get them too.
+    pub fn has_several_replicas(&self) -> bool {
+        self.copies_per_key() > 2 || self.view(ClusterView::is_changing)
+    }
+
+    /// Whether this node is up to date with all others, as far as it knows.
+    pub fn is_up_to_date(&self, now: Timestamp) -> bool {
+        self.view(|view| self.authority.is_up_to_date(view, now))
+    }
+
+    /// Whether the view lets a node execute.
+    pub fn executes(&self, node: NodeId) -> bool {
+        self.view(|view| view.executes(node))
+    }
+
+    /// Whether a node is still catching up with nodes that execute.
+    pub(crate) fn is_syncing(&self, node: NodeId) -> bool {
+        !self.executes(node) && self.has_executor()
+    }
+
+    /// Whether the view lets any node execute.
+    pub(crate) fn has_executor(&self) -> bool {
+        self.view(|view| view.roster().has_executor())
+    }
+
+    /// The slots that this node becomes the primary of if these nodes fail.
+    pub fn slots_taken_over(&self, dead: &BTreeSet<NodeId>) -> Vec<u32> {
+        self.view(|view| view.slots_taken_over(dead, self.me))
+    }
+
+    /// Whether the view sends a node the writes of a key.
+    pub fn receives_writes(&self, key: impl OnRing, node: NodeId) -> bool {
+        self.view(|view| view.receives_writes(key, node))
+    }
+}

@@ -1,0 +1,138 @@
+//! Builds the parts of this crate, each complete and in the order of their needs.
+
+use crate::authority::Authority;
+use crate::authority::active_batches::ActiveBatches;
+use crate::authority::barrier::WorkInFlight;
+use crate::cluster_clock::ClusterClock;
+use crate::copies::Replicator;
+use crate::copies::journal_queue::JournalQueue;
+use crate::copies::readers::Readers;
+use crate::copies::trust::Trust;
+use crate::copies::write_ack::WriteAck;
+use crate::flushes::Flushes;
+use crate::memory::MemoryLimit;
+use crate::mirrors::Mirrors;
+use crate::namespaces::Namespaces;
+use crate::repair::Repairs;
+use crate::repair::transfer_limit::TransferLimit;
+use crate::router::SharedView;
+use ringcached_calls::{OverviewCell, Peers};
+use ringcached_cluster::ReadFrom;
+use ringcached_connections::Budget;
+use ringcached_namespace::NamespaceList;
+use ringcached_remotes::Remotes;
+use ringcached_ring::NodeId;
+use ringcached_store::Store;
+use ringcached_telemetry::{Clock, TelemetryParts, Threads};
+use std::sync::Arc;
+
+/// How a node keeps its copies.
+#[derive(Clone, Debug)]
+pub struct ReplicationConfig {
+    /// The node's ID.
+    pub me: NodeId,
+    /// Its threads.
+    pub threads: Threads,
+    /// Which owners a write waits for.
+    pub write_ack: WriteAck,
+    /// Which copies answer reads.
+    pub read_from: ReadFrom,
+    /// Milliseconds for which a request may wait for other nodes.
+    pub deadline_ms: u64,
+    /// How fast slots are transferred.
+    pub move_limit: TransferLimit,
+    /// The memory limit at the start.
+    pub memory_bytes: u64,
+    /// Whether items are evicted when memory is full.
+    pub evicts: bool,
+    /// The namespaces in the configuration at the start.
+    pub namespaces: NamespaceList,
+}
+
+/// The parts that outlive any one thread. This list is for wiring only: a constructor takes what it
+/// uses from it, and no part keeps the list.
+#[expect(missing_docs, reason = "the type of each part says what it is")]
+pub struct ReplicationParts {
+    pub config: ReplicationConfig,
+    pub telemetry: TelemetryParts,
+    pub me: NodeId,
+    pub threads: Threads,
+    pub clock: Arc<Clock>,
+    pub cluster_clock: ClusterClock,
+    pub store: Arc<Store>,
+    pub view: SharedView,
+    pub namespaces: Arc<Namespaces>,
+    pub overviews: Arc<OverviewCell>,
+    pub peers: Arc<Peers>,
+    pub authority: Arc<Authority>,
+    pub work: WorkInFlight,
+    pub trust: Arc<Trust>,
+    pub journal: Arc<JournalQueue>,
+    pub readers: Arc<Readers>,
+    pub repairs: Arc<Repairs>,
+    pub mirrors: Arc<Mirrors>,
+    pub memory: Arc<MemoryLimit>,
+    pub flushes: Arc<Flushes>,
+    pub remotes: Arc<Remotes>,
+    pub(crate) batches: Arc<ActiveBatches>,
+    pub(crate) replicator: Replicator,
+    pub(crate) buffers: Arc<Budget>,
+}
+
+impl ReplicationParts {
+    /// Builds them around a store and its first view. Replies take their memory from `buffers`.
+    pub fn new(
+        config: ReplicationConfig,
+        store: Store,
+        view: SharedView,
+        clock: Clock,
+        telemetry: TelemetryParts,
+        buffers: Arc<Budget>,
+    ) -> Self {
+        let ReplicationConfig { me, threads, write_ack, .. } = config;
+        let store = Arc::new(store);
+        let clock = Arc::new(clock);
+        let repairs = Arc::new(Repairs::new(store.slots()));
+        let journal = Arc::new(JournalQueue::new(store.slots()));
+        let readers = Arc::default();
+        let holders = Arc::default();
+        let replicator = Replicator::new(me, write_ack, &repairs, &journal, &readers, &holders);
+        let overviews = Arc::default();
+        let peers = Arc::new(Peers::new(threads.count() - 1, &overviews, replicator.clone()));
+        let batches = Arc::new(ActiveBatches::new(threads.count()));
+        let mirrors = Arc::default();
+        let remotes = Arc::new(Remotes::new(clock.now()));
+        Self {
+            cluster_clock: ClusterClock::new(&clock, &store),
+            namespaces: Arc::new(Namespaces::new(
+                &store,
+                config.namespaces.clone(),
+                threads.count(),
+            )),
+            authority: Arc::new(Authority::new(me, store.slots())),
+            work: WorkInFlight::new(&batches, &peers),
+            trust: Arc::default(),
+            memory: Arc::new(MemoryLimit::new(&config, &store, &mirrors, &holders)),
+            flushes: Arc::new(Flushes::new(
+                &store, &view, &clock, &peers, &journal, &remotes, &repairs,
+            )),
+            config,
+            telemetry,
+            me,
+            threads,
+            clock,
+            store,
+            view,
+            overviews,
+            peers,
+            journal,
+            readers,
+            repairs,
+            mirrors,
+            remotes,
+            batches,
+            replicator,
+            buffers,
+        }
+    }
+}

@@ -1,0 +1,383 @@
+//! Executes requests on this node's store, for its clients and for other nodes alike. Nothing here
+//! knows a connection or waits, and only the statistics know a protocol.
+
+use super::change::{Replaced, change_of};
+use crate::copies::WrittenItem;
+use crate::copies::batch::{CopiedWrite, CopyBatch, SentCopies};
+use crate::worker::Worker;
+use ringcached_calls::CallSet;
+use ringcached_cluster::{ClusterView, PlacedKey};
+use ringcached_protocol::item::{
+    Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
+    Response, Timestamp, reads_only,
+};
+use ringcached_ring::KeyHash;
+use ringcached_store::{CopySource, MergeOutcome, ReadMode, SharedValue, Store, StoredItem};
+use ringcached_telemetry::{SampledOp, Topic};
+use ringcached_wire::{QueuedChange, Role};
+
+/// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
+/// rounds the remaining time to its own seconds, and a message takes time.
+pub(crate) const EXPIRY_SLACK_S: u32 = 2;
+
+/// Executes the requests of one batch, and collects the copies of what they write. Those are sent
+/// when it [finishes](Self::finish), or else when it is dropped, so not even a panic loses them.
+pub struct Executor<'a> {
+    worker: &'a Worker,
+    /// None until something is written in a cluster.
+    copies: Option<CopyBatch>,
+}
+
+/// What a request has done.
+#[derive(Clone, Copy, Debug)]
+pub struct ExecutedRequest {
+    /// What the client is told.
+    pub response: Response,
+    /// The calls with its copies. They have to be acknowledged before the client is told anything.
+    pub copies: CallSet,
+}
+
+/// Only the primary may execute the request, because it would change the item. Nothing was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotPrimary;
+
+impl<'a> Executor<'a> {
+    /// Creates the executor for the worker's current batch.
+    #[inline]
+    pub fn new(worker: &'a Worker) -> Self {
+        Self { worker, copies: None }
+    }
+
+    /// Sends the copies of all requests, if they have any.
+    #[inline]
+    pub fn finish(mut self) -> Option<SentCopies> {
+        self.send_copies()
+    }
+
+    #[inline]
+    fn send_copies(&mut self) -> Option<SentCopies> {
+        let copies = self.copies.take().filter(|copies| !copies.is_empty())?;
+        Some(self.worker.send_copies(&copies, self.worker.batch.sequence.get(), self.now()))
+    }
+
+    /// Whether there is anything to send.
+    pub fn has_copies(&self) -> bool {
+        self.copies.as_ref().is_some_and(|copies| !copies.is_empty())
+    }
+
+    /// The bytes of the keys and values to send.
+    #[inline]
+    pub fn copied_bytes(&self) -> usize {
+        self.copies.as_ref().map_or(0, CopyBatch::bytes)
+    }
+
+    /// Whether there are so many copies that further writes belong in another batch.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.copies.as_ref().is_some_and(CopyBatch::is_full)
+    }
+
+    /// Reads an item, and does nothing else.
+    #[inline]
+    pub fn get<R>(&self, key: HashedKey<'_>, look: impl FnOnce(&StoredItem<'_>) -> R) -> Option<R> {
+        self.worker.sample(key, || SampledOp::Read);
+        self.store().get(key, self.now(), look)
+    }
+
+    /// Executes a request in a role that the caller has checked this node may take. Its key has to
+    /// be `placed` if the worker [is clustered](Worker::is_clustered).
+    ///
+    /// If the response [has a value](Response::has_value), `take_value` is called while the item is
+    /// locked. A large value in the request is stored without a copy if it is `shared`.
+    #[expect(clippy::inline_always, reason = "the response is large, and a return copies it")]
+    #[inline(always)]
+    pub fn execute(
+        &mut self,
+        role: Role,
+        request: &Request<'_>,
+        placed: Option<&PlacedKey>,
+        shared: Option<&SharedValue>,
+        mut take_value: impl FnMut(&Response, &StoredItem<'_>),
+    ) -> Result<ExecutedRequest, NotPrimary> {
+        let without_copies = |response| ExecutedRequest { response, copies: CallSet::default() };
+        if role == Role::ReplicaRead {
+            return self.read_replica(request, &mut take_value).map(without_copies);
+        }
+        let mut response = Response::NOT_FOUND;
+        let mut before = None;
+        match &request.op {
+            // Most reads change nothing, and a first look at the item finds that out.
+            Op::Get(get @ Get { touch: None, .. }) => {
+                let answer = |item: &StoredItem<'_>| {
+                    let meta = item.meta();
+                    // An owner that answers in place of the primary grants no right to recache.
+                    if role != Role::HedgedRead && !reads_only(get, Some(&meta), self.now()) {
+                        before = Some(meta);
+                        return;
+                    }
+                    response = self.found(request, item, &meta);
+                    if response.has_value(request.wanted) {
+                        take_value(&response, item);
+                    }
+                };
+                if !get.unseen {
+                    self.worker.sample(request.key, || SampledOp::Read);
+                }
+                let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
+                let is_hit = self.store().read(request.key, self.now(), mode, answer).is_some();
+                if before.is_none() && (is_hit || reads_only(get, None, self.now())) {
+                    return Ok(without_copies(response));
+                }
+            }
+            _ if request.wanted.old_ttl => before = self.peek(request.key).map(|(meta, _)| meta),
+            _ => {}
+        }
+        if role != Role::Primary {
+            return Err(NotPrimary);
+        }
+        let now = self.now();
+        self.apply(request.key, placed, &request.op, shared, |outcome, item| {
+            response.outcome = outcome;
+            response.old_ttl = before.map(|before| before.expiry.ttl(now));
+            if request.wanted.metadata
+                && let Some(item) = item
+            {
+                response.item = Some(facts_after_change(item, before.as_ref(), now));
+                if response.has_value(request.wanted) {
+                    take_value(&response, item);
+                }
+            }
+        });
+        let copies = if response.outcome == Outcome::NoRoom {
+            self.delete_if_outdated(request, placed)
+        } else {
+            self.end_request()
+        };
+        Ok(ExecutedRequest { response, copies })
+    }
+
+    #[inline]
+    fn end_request(&mut self) -> CallSet {
+        self.copies.as_mut().map(CopyBatch::end_request).unwrap_or_default()
+    }
+
+    /// Stores another node's copy of an item, unless the copy is of no use.
+    ///
+    /// It is of no use if this node is up to date and its rings send it no writes of the key. The
+    /// copy would go stale here, and would be served once this node owns the slot again.
+    pub(crate) fn merge(
+        &mut self,
+        key: HashedKey<'_>,
+        placed: &PlacedKey,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
+    ) -> Option<MergeOutcome> {
+        let Worker { router, store, .. } = self.worker;
+        if !router.receives_writes(placed, router.me()) && router.is_up_to_date(self.now()) {
+            return None;
+        }
+        let outcome = store.merge_from(key, self.now(), copied, source);
+        // A primary gets newer copies from the other side of a partition, or from a failed primary.
+        if router.view(|view| view.primary(placed)) == Some(router.me()) {
+            self.invalidate_mirrors(key.hash);
+        }
+        self.announce_change(key);
+        Some(outcome)
+    }
+
+    /// Answers a read from a replica's item. Owners evict independently, so the lack of one is no
+    /// answer.
+    #[inline(never)]
+    fn read_replica(
+        &self,
+        request: &Request<'_>,
+        take_value: &mut impl FnMut(&Response, &StoredItem<'_>),
+    ) -> Result<Response, NotPrimary> {
+        let Op::Get(get) = &request.op else { return Err(NotPrimary) };
+        let now = self.now();
+        // A copy that was slow to arrive expires that much later than the original.
+        let soon = now.after_ms(1000 * u64::from(EXPIRY_SLACK_S));
+        let answer = |item: &StoredItem<'_>| {
+            let meta = item.meta();
+            let is_plain =
+                meta.recache == RecacheState::default() && reads_only(get, Some(&meta), now);
+            (is_plain && meta.expiry.is_unexpired_on_all_nodes(soon)).then(|| {
+                let response = self.found(request, item, &meta);
+                if response.has_value(request.wanted) {
+                    take_value(&response, item);
+                }
+                response
+            })
+        };
+        let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::CountedIfFound };
+        let response = self.store().read(request.key, now, mode, answer).flatten();
+        if response.is_some() && !get.unseen {
+            self.worker.sample(request.key, || SampledOp::Read);
+        }
+        response.ok_or(NotPrimary)
+    }
+
+    /// The response to a read that leaves an item as it is.
+    #[inline]
+    fn found(&self, request: &Request<'_>, item: &StoredItem<'_>, meta: &Meta) -> Response {
+        let mut facts = ItemFacts::new(meta, item.value_len(), self.now());
+        if request.wanted.footprint {
+            facts.footprint = item.memory();
+        }
+        let outcome = Outcome::Found { won: false, lost: meta.recache.won };
+        Response { outcome, item: Some(facts), old_ttl: Some(facts.ttl) }
+    }
+
+    /// Deletes the item that a write would have replaced, if its new value cannot be stored. Returns
+    /// the calls that the reply has to wait for.
+    #[cold]
+    pub(super) fn delete_if_outdated(
+        &mut self,
+        request: &Request<'_>,
+        placed: Option<&PlacedKey>,
+    ) -> CallSet {
+        if matches!(&request.op, Op::Store(store) if store.is_unconditional()) {
+            self.apply(request.key, placed, &Op::Delete(Delete::default()), None, |_, _| ());
+        }
+        self.end_request()
+    }
+
+    /// Applies an operation, copies a change to the other owners, and announces it to mirrors, clients
+    /// and remotes.
+    #[inline]
+    fn apply<R>(
+        &mut self,
+        key: HashedKey<'_>,
+        placed: Option<&PlacedKey>,
+        op: &Op<'_>,
+        shared: Option<&SharedValue>,
+        visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+    ) -> R {
+        let now = self.now();
+        self.worker.sample(key, || SampledOp::of(op));
+        let is_alone = placed.is_none() || self.worker.router.view(ClusterView::is_alone);
+        let mut has_changed = false;
+        let mut is_missing = false;
+        let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
+        let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
+            has_changed = op.has_changed(outcome);
+            if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
+                let queued = replaced.and_then(|it| self.queue_for_remotes(key, op, outcome, it));
+                if !is_alone && let Some(placed) = placed {
+                    self.replicate(key, placed, op, item, queued);
+                }
+            }
+            // A tombstone is for the other owners. The client sees that there is no item.
+            let item = item.filter(|item| !item.is_tombstone());
+            is_missing = item.is_none();
+            visit(outcome, item)
+        });
+        if has_changed || is_missing {
+            // No copy is going to replace these values.
+            if is_alone {
+                self.worker.replicator.journal_alone(key.hash);
+            } else {
+                self.invalidate_mirrors(key.hash);
+            }
+        }
+        if has_changed {
+            self.announce_change(key);
+        }
+        result
+    }
+
+    /// What a write is about to replace, if any remote cares.
+    #[inline(never)]
+    fn replaced(&self, key: HashedKey<'_>, op: &Op<'_>) -> Replaced {
+        match op {
+            Op::Store(write) if self.worker.remotes.tells_writes_apart() => {
+                let replaced = self.store().peek(key, self.now(), |item| Replaced::of(item, write));
+                replaced.unwrap_or(Replaced::NoOtherValue)
+            }
+            _ => Replaced::NoOtherValue,
+        }
+    }
+
+    #[inline(never)]
+    fn queue_for_remotes(
+        &self,
+        key: HashedKey<'_>,
+        op: &Op<'_>,
+        outcome: Outcome,
+        replaced: Replaced,
+    ) -> Option<QueuedChange> {
+        let change = change_of(op, outcome, replaced, self.now())?;
+        self.worker.remotes.queue(key.bytes(), change, self.store().version_time(self.now()))
+    }
+
+    #[inline]
+    fn replicate(
+        &mut self,
+        HashedKey { key, hash }: HashedKey<'_>,
+        placed: &PlacedKey,
+        op: &Op<'_>,
+        item: &StoredItem<'_>,
+        queued: Option<QueuedChange>,
+    ) {
+        let worker = self.worker;
+        let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
+        let write = CopiedWrite { key: hash, makes_version, queued };
+        let written = WrittenItem { key, item, write, copies: worker.copies_of(key, item) };
+        let batch = self.copies.get_or_insert_default();
+        worker.router.view(|view| {
+            worker.replicator.journal(batch, view, hash);
+            worker.replicator.add_copies(batch, view, placed, &written);
+        });
+    }
+
+    #[inline]
+    fn invalidate_mirrors(&mut self, hash: KeyHash) {
+        let worker = self.worker;
+        let count = worker.replicator.invalidate_mirrors(
+            self.copies.get_or_insert_default(),
+            hash,
+            worker.now(),
+        );
+        worker.counters.mirror_invalidations.add(count);
+    }
+
+    /// Tells the clients that keep a copy of an item.
+    #[inline]
+    fn announce_change(&self, key: HashedKey<'_>) {
+        if self.worker.watch.wants(Topic::Changes) {
+            self.worker.watch.announce_change(key.bytes(), self.now());
+        }
+    }
+
+    /// An item's metadata and the length of its value. This does not count as a read.
+    pub(super) fn peek(&self, key: HashedKey<'_>) -> Option<(Meta, usize)> {
+        self.store().peek(key, self.now(), |item| (item.meta(), item.value_len()))
+    }
+
+    #[inline]
+    fn now(&self) -> Timestamp {
+        self.worker.now()
+    }
+
+    #[inline]
+    fn store(&self) -> &'a Store {
+        &self.worker.store
+    }
+}
+
+impl Drop for Executor<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.send_copies();
+    }
+}
+
+/// `before` is what an earlier look has found, which may have counted as an access.
+fn facts_after_change(item: &StoredItem<'_>, before: Option<&Meta>, now: Timestamp) -> ItemFacts {
+    let mut meta = item.meta();
+    if let Some(before) = before {
+        meta.fetched = before.fetched;
+        meta.accessed_s = before.accessed_s;
+    }
+    ItemFacts::new(&meta, item.value_len(), now)
+}

@@ -1,0 +1,356 @@
+//! What one thread needs to execute requests and to call other nodes.
+
+pub(crate) mod accounting;
+mod change;
+pub(crate) mod executor;
+pub(crate) mod replies;
+mod sampling;
+
+use crate::authority::active_batches::ActiveBatches;
+use crate::authority::{Authority, RequestAge};
+use crate::copies::Replicator;
+use crate::copies::batch::{CopyBatch, SentCopies};
+use crate::copies::trust::Trust;
+use crate::mirrors::Mirrors;
+use crate::namespaces::WorkerNamespaces;
+use crate::router::Router;
+use crate::wiring::ReplicationParts;
+use crate::worker::sampling::Sampler;
+use bytes::Bytes;
+use ringcached_calls::{CallOutcome, Completion, Rpc};
+use ringcached_cluster::{ClusterView, OnRing, ReadFrom};
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
+use ringcached_remotes::Remotes;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
+use ringcached_telemetry::{Clock, Counters, Heartbeats, RequestStats, SampledOp, Watchers};
+use ringcached_wire::Execute;
+use std::cell::Cell;
+use std::fmt;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// One thread's own state: its router, its calls with their timers and memory credit, its buffers,
+/// its log of reads and its counters. The thread's sessions and its lane use the same one.
+///
+/// Requests are handled in [batches](Self::begin_batch), and executed by an [`Executor`].
+pub struct Worker {
+    number: usize,
+    router: Rc<Router>,
+    rpc: Rpc,
+    store: Arc<Store>,
+    mirrors: Arc<Mirrors>,
+    keeps_mirrors: bool,
+    namespaces: WorkerNamespaces,
+    counters: Arc<Counters>,
+    sampler: Sampler,
+    batch: CurrentBatch,
+
+    // Who decides what a batch may do.
+    clock: Arc<Clock>,
+    authority: Arc<Authority>,
+    trust: Arc<Trust>,
+    batches: Arc<ActiveBatches>,
+    heartbeats: Arc<Heartbeats>,
+
+    // Who hears of what it has done.
+    replicator: Replicator,
+    remotes: Arc<Remotes>,
+    watch: Arc<Watchers>,
+    stats: Arc<RequestStats>,
+}
+
+/// What held when the current batch began.
+#[derive(Default)]
+struct CurrentBatch {
+    began: Cell<Timestamp>,
+    /// The sequence of the last reports on epochs.
+    sequence: Cell<u64>,
+    age: Cell<RequestAge>,
+}
+
+impl Worker {
+    /// Creates the worker of the thread with this [number](ringcached_telemetry::Threads).
+    pub fn new(parts: &ReplicationParts, number: usize) -> Rc<Self> {
+        let config = &parts.config;
+        Rc::new(Self {
+            number,
+            router: Rc::new(Router::new(
+                parts.me,
+                &parts.view,
+                &parts.authority,
+                &parts.readers,
+                &parts.clock,
+            )),
+            rpc: Rpc::new(
+                &parts.peers,
+                parts.threads.lane(number),
+                &parts.buffers,
+                config.deadline_ms,
+            ),
+            store: Arc::clone(&parts.store),
+            mirrors: Arc::clone(&parts.mirrors),
+            keeps_mirrors: config.read_from == ReadFrom::Nearest && config.evicts,
+            namespaces: parts.namespaces.for_worker(number),
+            counters: Arc::clone(parts.telemetry.stats.counters(number)),
+            sampler: Sampler::new(number),
+            batch: CurrentBatch::default(),
+            clock: Arc::clone(&parts.clock),
+            authority: Arc::clone(&parts.authority),
+            trust: Arc::clone(&parts.trust),
+            batches: Arc::clone(&parts.batches),
+            heartbeats: Arc::clone(&parts.telemetry.heartbeats),
+            replicator: parts.replicator.clone(),
+            remotes: Arc::clone(&parts.remotes),
+            watch: Arc::clone(&parts.telemetry.watch),
+            stats: Arc::clone(&parts.telemetry.stats),
+        })
+    }
+
+    /// Begins a batch: this thread uses one cluster view until the guard is dropped. The batch's
+    /// [`Executor`] has to end before that.
+    #[inline]
+    pub fn begin_batch(&self) -> BatchGuard<'_> {
+        self.batch.began.set(self.clock.now());
+        self.batch.sequence.set(self.trust.own_sequence());
+        self.batches.begin(self.number);
+        self.router.begin_batch();
+        BatchGuard(self)
+    }
+
+    /// Begins a batch of a client's requests, which may have waited here for too long.
+    #[inline]
+    pub fn begin_client_batch(&self) -> BatchGuard<'_> {
+        let guard = self.begin_batch();
+        self.namespaces.refresh();
+        let stuck_at = self.heartbeats.found_stuck_at(self.number);
+        self.batch.age.set(self.authority.age_of_requests(stuck_at, self.now()));
+        guard
+    }
+
+    /// When the current batch began. All its requests are judged by this moment.
+    #[inline]
+    pub fn now(&self) -> Timestamp {
+        self.batch.began.get()
+    }
+
+    /// The clock, for whatever outlasts a batch.
+    #[inline]
+    pub fn clock(&self) -> &Clock {
+        &self.clock
+    }
+
+    /// The time at which this node last resumed after a stall.
+    #[inline]
+    pub fn resumed_at(&self, now: Timestamp) -> Timestamp {
+        self.authority.resumed_at(now)
+    }
+
+    /// The number of this thread.
+    #[inline]
+    pub fn number(&self) -> usize {
+        self.number
+    }
+
+    /// This thread's view of the ring.
+    #[inline]
+    pub fn router(&self) -> &Rc<Router> {
+        &self.router
+    }
+
+    /// This thread's calls to other nodes.
+    #[inline]
+    pub fn rpc(&self) -> &Rpc {
+        &self.rpc
+    }
+
+    /// This thread's access to the store.
+    #[inline]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// This thread's access to the mirrors.
+    #[inline]
+    pub fn mirrors(&self) -> &Mirrors {
+        &self.mirrors
+    }
+
+    /// Whether this node mirrors items. One that must not evict needs all memory for its own.
+    #[inline]
+    pub fn keeps_mirrors(&self) -> bool {
+        self.keeps_mirrors
+    }
+
+    /// This thread's counters for the node's own clients.
+    #[inline]
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// Whether a request may have to wait: the cluster has other nodes, or is to have them, or looks
+    /// up its misses elsewhere.
+    #[inline]
+    pub fn is_clustered(&self) -> bool {
+        !self.router.view(ClusterView::is_alone)
+            || self.remotes.reads_through()
+            || self.authority.lacks_write_quorum()
+    }
+
+    /// Why this node refuses the writes of the current batch, if it does.
+    #[inline]
+    pub fn write_refusal(&self) -> Option<Failure> {
+        self.authority.write_refusal(self.batch.age.get())
+    }
+
+    /// Asks another node to execute requests. `large_values` are those that need not be copied.
+    #[inline]
+    pub fn forward(
+        &self,
+        to: NodeId,
+        requests: Execute<'_>,
+        large_values: &[Bytes],
+    ) -> Arc<Completion> {
+        if self.trust.includes(to) {
+            return self.rpc.execute(to, self.now(), requests, large_values);
+        }
+        // After a partition, the node may not have heard yet of what this one's clients have written.
+        let completion = Completion::for_all(1);
+        completion.answer(0, CallOutcome::Unsent);
+        Arc::new(completion)
+    }
+
+    /// The sequence of this node's last reports on epochs. Read it before the items that are
+    /// [sent](Self::send_copies) with it.
+    pub(crate) fn epoch_sequence(&self) -> u64 {
+        self.trust.own_sequence()
+    }
+
+    pub(crate) fn send_copies(
+        &self,
+        batch: &CopyBatch,
+        sequence: u64,
+        now: Timestamp,
+    ) -> SentCopies {
+        self.replicator.send(&self.rpc, &self.store, batch, sequence, now)
+    }
+
+    /// Which owners are meant to keep an item.
+    #[inline]
+    pub(crate) fn copies_of(&self, key: Key<'_>, item: &StoredItem<'_>) -> Copies {
+        self.namespaces.table(|table| {
+            if table.is_fully_replicated() || item.is_tombstone() {
+                return Copies::All;
+            }
+            table.policy(table.of_item(key.bytes(), item.meta().flags)).copies
+        })
+    }
+
+    /// The replica to ask for a key before its primary, because only the replica is in this zone.
+    /// Without a read lease of its own, this node expects that the replica has none either.
+    #[inline]
+    pub fn replica_in_zone(&self, key: impl OnRing) -> Option<NodeId> {
+        if !self.router.view(|view| view.roster().has_several_zones()) {
+            return None;
+        }
+        let is_responsive = |&node: &NodeId| {
+            self.rpc.with_linked_peer(node, |peer| !peer.is_silent(self.now())) == Some(true)
+        };
+        let replica = self
+            .router
+            .view(|view| view.replicas_in_zone(key, self.router.me()).find(is_responsive));
+        replica.filter(|_| self.router.has_read_lease(key))
+    }
+
+    /// Counts a request towards the hot keys.
+    #[inline]
+    pub fn sample(&self, key: HashedKey<'_>, op: impl FnOnce() -> SampledOp) {
+        if self.sampler.is_due() {
+            self.sampler.take(&self.store, &self.stats, key, op(), self.now());
+        }
+    }
+
+    /// Prefetches the items of the keys that this node owns, up to `PREFETCH_MAX`. A
+    /// single key is not looked up in the ring for that.
+    pub fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+        let mut hashes = [KeyHash(0); PREFETCH_MAX];
+        let mut count = 0;
+        for (place, hash) in hashes.iter_mut().zip(keys) {
+            *place = hash;
+            count += 1;
+        }
+        if count > 1 {
+            let local = self
+                .router
+                .view(|view| partition_local(view, self.router.me(), &mut hashes[..count]));
+            self.store.prefetch(&hashes[..local]);
+        }
+    }
+}
+
+/// Moves the hashes of the keys that `me` owns to the front, and returns their number. The loop is
+/// short, so that its waits for memory overlap. The next lookup finds these entries of the ring in
+/// the processor's cache.
+fn partition_local(view: &ClusterView, me: NodeId, hashes: &mut [KeyHash]) -> usize {
+    if view.is_alone() {
+        return hashes.len();
+    }
+    let table = view.read_table();
+    let me = view.roster().index_of(me);
+    let mut is_local = [false; PREFETCH_MAX];
+    for (is_local, &hash) in is_local.iter_mut().zip(&*hashes) {
+        *is_local = me.is_some_and(|me| table.owners(hash).contains(me));
+    }
+    let mut local = 0;
+    for at in 0..hashes.len() {
+        hashes[local] = hashes[at];
+        local += usize::from(is_local[at]);
+    }
+    local
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("number", &self.number).finish_non_exhaustive()
+    }
+}
+
+/// Ends a worker's batch when dropped.
+#[must_use]
+pub struct BatchGuard<'a>(&'a Worker);
+
+impl Drop for BatchGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        let Self(worker) = self;
+        worker.batch.age.set(RequestAge::Fresh);
+        worker.router.end_batch();
+        worker.batches.end(worker.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::authority::Primary;
+    use crate::testing::{START_MS, parts_of, tick};
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    #[test]
+    fn only_reads_reuse_an_earlier_moment_of_their_batch() {
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+        let parts = parts_of(&[NodeId(1)], &clock_ms);
+        let worker = Worker::new(&parts, 0);
+        tick(&parts, parts.clock.now());
+        let guard = worker.begin_batch();
+        assert_eq!(worker.router().primary_for_read(KeyHash(1)), Primary::Me);
+        // The node stalls for so long that other nodes may declare it down.
+        clock_ms.fetch_add(10_000, Ordering::Relaxed);
+        assert_eq!(worker.router().primary_for_read(KeyHash(2)), Primary::Me);
+        assert_eq!(worker.router().primary(KeyHash(2)), Primary::NoneYet);
+        drop(guard);
+        let _next = worker.begin_batch();
+        assert_eq!(worker.router().primary_for_read(KeyHash(2)), Primary::NoneYet);
+    }
+}

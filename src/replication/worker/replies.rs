@@ -1,0 +1,270 @@
+//! Executes the requests of one call. They were routed earlier, by another node or before their
+//! batch had to wait, so this node's right to execute them is checked again.
+
+use super::executor::Executor;
+use crate::authority::Primary;
+use crate::copies::batch::SentCopies;
+use crate::worker::Worker;
+use crate::worker::executor::ExecutedRequest;
+use ringcached_calls::{CallSet, Replies};
+use ringcached_cluster::PlacedKey;
+use ringcached_namespace::Copies;
+use ringcached_protocol::item::{Failure, Request, Response, Version, WantedValue};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
+use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role};
+use smallvec::SmallVec;
+use std::task::Waker;
+
+/// Executes requests one after the other, and collects their replies.
+pub struct ReplyBuilder<'a> {
+    worker: &'a Worker,
+    executor: Executor<'a>,
+    role: Role,
+    /// The bytes of values that the caller has room for.
+    room_bytes: usize,
+    /// The key of the last request and its reply, if that request was not executed.
+    last_skipped: Option<(KeyHash, Reply<()>)>,
+    replies: Replies,
+    awaited: AwaitedCopies,
+}
+
+/// The position of each reply that waits for copies, and the calls that carry them.
+type AwaitedCopies = SmallVec<[(usize, CallSet); 1]>;
+
+impl<'a> ReplyBuilder<'a> {
+    pub fn new(worker: &'a Worker, role: Role, room_bytes: usize) -> Self {
+        let replies = Replies::default();
+        Self {
+            worker,
+            executor: Executor::new(worker),
+            role,
+            room_bytes,
+            last_skipped: None,
+            replies,
+            awaited: SmallVec::new(),
+        }
+    }
+
+    /// Executes the next request, and returns its reply without the value.
+    pub fn execute(&mut self, request: &Request<'_>, shared: Option<&SharedValue>) -> Reply<()> {
+        let placed = &self.worker.router.place(request.key.hash);
+        let obstacle = self.obstacle(request, placed, Version::ZERO);
+        let reply = obstacle.unwrap_or_else(|| self.run(request, placed, shared));
+        self.record(request, reply)
+    }
+
+    /// Executes the next request, whose item the caller is going to mirror.
+    pub(crate) fn execute_for_mirror(
+        &mut self,
+        request: &Request<'_>,
+        caller: NodeId,
+        mirror: MirrorRequest,
+    ) -> Reply<()> {
+        if !request.reads() {
+            return self.execute(request, None);
+        }
+        let placed = &self.worker.router.place(request.key.hash);
+        let obstacle = self.obstacle(request, placed, Version(mirror.version));
+        let reply =
+            obstacle.unwrap_or_else(|| self.read_for_mirror(request, placed, caller, mirror));
+        self.record(request, reply)
+    }
+
+    /// Adds a reply, unless that was done along with its value.
+    fn record(&mut self, request: &Request<'_>, reply: Reply<()>) -> Reply<()> {
+        if !matches!(reply, Reply::Done(_, Some(())) | Reply::ForMirror(_, Some(()), _)) {
+            self.replies.push(reply);
+        }
+        let is_skipped = matches!(reply, Reply::Refused | Reply::Postponed { .. });
+        self.last_skipped = is_skipped.then_some((request.key.hash, reply));
+        reply
+    }
+
+    /// Prepares for this many more requests like those so far.
+    pub fn expect(&mut self, requests: usize) {
+        self.replies.reserve(requests);
+    }
+
+    /// Sends the copies of what the requests have written.
+    pub fn finish(self) -> PendingReplies {
+        PendingReplies {
+            replies: self.replies,
+            awaited: self.awaited,
+            copies: self.executor.finish(),
+        }
+    }
+
+    /// The reply to a request that cannot be executed now. The caller has the value of version `held`.
+    fn obstacle(
+        &self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        held: Version,
+    ) -> Option<Reply<()>> {
+        // A request must not overtake an earlier one for its key.
+        let earlier = self.last_skipped.filter(|&(hash, _)| hash == request.key.hash);
+        if matches!(earlier, Some((_, Reply::Refused))) {
+            return Some(Reply::Refused);
+        }
+        if earlier.is_none() {
+            if !request.reads()
+                && let Some(failure) = self.worker.write_refusal()
+            {
+                return Some(Reply::Failed(failure));
+            }
+            if !self.may_execute(request, placed) {
+                return Some(Reply::Refused);
+            }
+        }
+        let value_len = self.value_len(request, held);
+        let has_room = self.replies.value_bytes() + value_len <= self.room_bytes || value_len == 0;
+        let may_copy = request.never_writes() || !self.executor.is_full();
+        (earlier.is_some() || !has_room || !may_copy).then_some(Reply::Postponed { value_len })
+    }
+
+    fn may_execute(&self, request: &Request<'_>, placed: &PlacedKey) -> bool {
+        let router = &self.worker.router;
+        match self.role {
+            Role::Primary if request.never_writes() => {
+                router.primary_for_read(placed) == Primary::Me
+            }
+            Role::Primary => router.primary(placed) == Primary::Me,
+            Role::ReplicaRead => {
+                request.reads() && router.owns(placed) && router.has_read_lease(placed)
+            }
+            Role::HedgedRead => {
+                request.reads() && router.may_read_copy(placed) && !self.is_withheld(request)
+            }
+        }
+    }
+
+    /// Whether this owner is not meant to have the item, so that a miss here would say nothing.
+    fn is_withheld(&self, request: &Request<'_>) -> bool {
+        let copies =
+            self.worker.namespaces.table(|it| it.policy(it.of_key(request.key.bytes())).copies);
+        copies == Copies::One && self.executor.peek(request.key).is_none()
+    }
+
+    /// The length of the value that the reply would have at the moment.
+    fn value_len(&self, request: &Request<'_>, held: Version) -> usize {
+        let wanted = request.wanted.value;
+        if wanted == WantedValue::No {
+            return 0;
+        }
+        let item = self.executor.peek(request.key);
+        item.filter(|(meta, _)| wanted.of(meta.cas) && meta.version != held)
+            .map_or(0, |(_, len)| len)
+    }
+
+    fn run(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        shared: Option<&SharedValue>,
+    ) -> Reply<()> {
+        let store = self.worker.store();
+        let position = self.replies.len();
+        let value = request.op.value();
+        // The other node may allow larger items than this one.
+        if Store::item_bytes(request.key.key, value.len()) > store.item_bytes_max() {
+            let copies = self.executor.delete_if_outdated(request, Some(placed));
+            self.await_copies(position, copies);
+            return Reply::Failed(Failure::TooLarge);
+        }
+        // The store would copy a large value under its lock.
+        if value.len() > INLINE_VALUE_BYTES_MAX && shared.is_none() {
+            let mut buffer = store.value_buffer(value.len());
+            buffer.copy_from_slice(value);
+            let shared = store.share(buffer);
+            let op = request.op.with_value(shared.as_ref());
+            return self.run(&Request { op, ..*request }, placed, Some(&shared));
+        }
+        let replies = &mut self.replies;
+        let take_value = |&response: &Response, item: &StoredItem<'_>| {
+            replies.push_with_value(Reply::Done(response, Some(())), item);
+        };
+        let Ok(ExecutedRequest { response, copies }) =
+            self.executor.execute(self.role, request, Some(placed), shared, take_value)
+        else {
+            return Reply::Refused;
+        };
+        self.await_copies(position, copies);
+        Reply::Done(response, response.has_value(request.wanted).then_some(()))
+    }
+
+    fn await_copies(&mut self, position: usize, copies: CallSet) {
+        if !copies.is_empty() {
+            self.awaited.push((position, copies));
+        }
+    }
+
+    fn read_for_mirror(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        caller: NodeId,
+        mirror: MirrorRequest,
+    ) -> Reply<()> {
+        let replicator = &self.worker.replicator;
+        // The caller has to be listed before the item is read.
+        let term_ms = if mirror.wants_term && self.role == Role::Primary {
+            replicator.add_holder(request.key.hash, caller, self.worker.now())
+        } else {
+            0
+        };
+        let mut hit = None;
+        let position = self.replies.len();
+        let executed =
+            self.executor.execute(self.role, request, Some(placed), None, |&response, item| {
+                let terms = MirrorTerms { version: item.meta().version.0, term_ms };
+                let has_changed = terms.version != mirror.version;
+                let reply = Reply::ForMirror(response, has_changed.then_some(()), terms);
+                if has_changed {
+                    self.replies.push_with_value(reply, item);
+                }
+                hit = Some(reply);
+            });
+        let Ok(ExecutedRequest { response, copies }) = executed else { return Reply::Refused };
+        self.await_copies(position, copies);
+        hit.unwrap_or(Reply::Done(response, None))
+    }
+}
+
+/// The replies to a call, which must not go out until the other owners have its writes.
+#[derive(Debug)]
+pub struct PendingReplies {
+    replies: Replies,
+    awaited: AwaitedCopies,
+    copies: Option<SentCopies>,
+}
+
+impl PendingReplies {
+    /// The copies in flight, if the call has written anything.
+    pub fn copies(&self) -> Option<&SentCopies> {
+        self.copies.as_ref()
+    }
+
+    /// The bytes of the values in the replies.
+    pub fn value_bytes(&self) -> usize {
+        self.replies.value_bytes()
+    }
+
+    /// Whether all copies have been answered or given up on. If not, `waker` is woken then.
+    pub fn is_over(&self, waker: &Waker) -> bool {
+        self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
+    }
+
+    /// The final replies. A write fails unless all live owners have acknowledged it.
+    pub fn into_replies(mut self) -> Replies {
+        for (position, calls) in self.awaited {
+            if self.copies.as_ref().and_then(|it| it.completion.is_met(calls)) != Some(true) {
+                self.replies.replace(position, Reply::Failed(Failure::Unacknowledged));
+            }
+        }
+        if let Some(copies) = &self.copies {
+            self.replies.set_left_out(copies.left_out());
+        }
+        self.replies
+    }
+}

@@ -1,0 +1,59 @@
+//! Samples requests, to find the hot keys.
+
+use ringcached_protocol::item::{HashedKey, Timestamp};
+use ringcached_store::Store;
+use ringcached_telemetry::{RequestSample, RequestStats, SampledOp};
+use std::cell::Cell;
+
+/// Picks some of one worker's requests: about one in a hundred, if the worker is busy.
+#[derive(Debug)]
+pub(super) struct Sampler {
+    worker: usize,
+    /// The requests to skip between the last sample and the next one.
+    gap: Cell<u32>,
+    /// How many of them are left.
+    until_next: Cell<u32>,
+    /// The state of the random numbers that choose the gaps.
+    random: Cell<u32>,
+}
+
+impl Sampler {
+    pub(super) fn new(worker: usize) -> Self {
+        Self { worker, gap: Cell::new(0), until_next: Cell::new(0), random: Cell::new(1) }
+    }
+
+    /// Counts a request, and returns whether it is to be sampled.
+    #[inline]
+    pub(super) fn is_due(&self) -> bool {
+        let left = self.until_next.get().checked_sub(1);
+        self.until_next.set(left.unwrap_or(0));
+        left.is_none()
+    }
+
+    #[cold]
+    pub(super) fn take(
+        &self,
+        store: &Store,
+        stats: &RequestStats,
+        key: HashedKey<'_>,
+        op: SampledOp,
+        now: Timestamp,
+    ) {
+        let value_len = match op {
+            SampledOp::Store(len) | SampledOp::MirrorRead(len) => Some(len as u64),
+            _ => store.peek(key, now, |found| found.value_len() as u64),
+        };
+        let HashedKey { key, hash } = key;
+        let requests = u64::from(self.gap.get()) + 1;
+        let sample = RequestSample { hash, key: key.bytes(), value_len, op, requests };
+        let distance = stats.hot_keys[self.worker].add(sample, stats.prefix_delimiter(), now);
+        // Requests may come in a rhythm, so the distances are random (xorshift).
+        let mut random = self.random.get();
+        random ^= random << 13;
+        random ^= random >> 17;
+        random ^= random << 5;
+        self.random.set(random);
+        self.gap.set(random % (2 * distance - 1));
+        self.until_next.set(self.gap.get());
+    }
+}

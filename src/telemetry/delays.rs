@@ -1,0 +1,172 @@
+//! The latest periods in which this node could not answer: it stalled, or it waited for a replica.
+//!
+//! A stall shows as a timer that fires late, whatever the cause: a CPU limit, swapping, a paused
+//! virtual machine or a stop signal.
+
+use ringcached_protocol::item::Timestamp;
+use ringcached_report::Delay;
+use ringcached_ring::NodeId;
+use ringcached_sync::Locked;
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// A timer that is this late shows a stall. Shorter waits are normal on a busy machine.
+const STALL_MIN: Duration = Duration::from_millis(40);
+
+/// The time that the share of stalls covers, like all rates in a report.
+const WINDOW_MS: u64 = 10_000;
+
+/// The periods of each kind that are kept: as many stalls as fit into the window.
+const PERIODS_KEPT: usize = (WINDOW_MS / STALL_MIN.as_millis() as u64) as usize;
+
+/// The periods of each kind in a report. They only need to cover the latest slow requests.
+const PERIODS_REPORTED: usize = 32;
+
+/// The latest delays of a node.
+#[derive(Debug)]
+pub struct Delays {
+    stalls: Mutex<DelayPeriods>,
+    /// Each worker has its own, because all of them wait when a replica is slow.
+    replica_waits: Box<[Mutex<DelayPeriods>]>,
+}
+
+impl Delays {
+    pub(crate) fn new(workers: usize) -> Self {
+        let replica_waits = (0..workers).map(|_| Mutex::default()).collect();
+        Self { stalls: Mutex::default(), replica_waits }
+    }
+
+    /// Notes that a timer has just fired this late. Several threads may report the same stall.
+    pub fn note_timer(&self, late: Duration, now: Timestamp) {
+        if late >= STALL_MIN {
+            self.stalls.locked().add(DelayPeriod::ending(now, late, None));
+        }
+    }
+
+    /// Notes that the reply to another node's request had to wait for a replica until now.
+    pub fn note_replica_wait(
+        &self,
+        worker: usize,
+        replica: NodeId,
+        waited: Duration,
+        now: Timestamp,
+    ) {
+        self.replica_waits[worker].locked().add(DelayPeriod::ending(now, waited, Some(replica)));
+    }
+
+    /// The share of the last ten seconds in which the process did not run.
+    pub fn stalled_share(&self, now: Timestamp) -> f64 {
+        let from_ms = now.unix_ms().saturating_sub(WINDOW_MS);
+        let within = |stall: &DelayPeriod| stall.to_ms.saturating_sub(stall.from_ms.max(from_ms));
+        let stalled_ms: u64 = self.stalls.locked().0.iter().map(within).sum();
+        (stalled_ms as f64 / WINDOW_MS as f64).min(1.0)
+    }
+
+    /// The latest delays by the wall clock, which shows `wall_ms` at the moment.
+    pub fn latest(
+        &self,
+        now: Timestamp,
+        wall_ms: u64,
+        name: impl Fn(NodeId) -> String,
+    ) -> Vec<Delay> {
+        let by_wall_clock = |ms: u64| (ms + wall_ms).saturating_sub(now.unix_ms());
+        let mut periods = self.stalls.locked().latest();
+        let mut waits: Vec<_> =
+            self.replica_waits.iter().flat_map(|it| it.locked().latest()).collect();
+        waits.sort_by_key(|wait| wait.to_ms);
+        let mut joined = DelayPeriods::default();
+        for wait in waits {
+            joined.add(wait);
+        }
+        periods.extend(joined.latest());
+        let delay = |period: DelayPeriod| Delay {
+            during_ms: by_wall_clock(period.from_ms)..by_wall_clock(period.to_ms),
+            replica: period.replica.map(&name),
+        };
+        periods.into_iter().map(delay).collect()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DelayPeriod {
+    from_ms: u64,
+    to_ms: u64,
+    replica: Option<NodeId>,
+}
+
+impl DelayPeriod {
+    fn ending(now: Timestamp, length: Duration, replica: Option<NodeId>) -> Self {
+        let to_ms = now.unix_ms();
+        Self { from_ms: to_ms.saturating_sub(length.as_millis() as u64), to_ms, replica }
+    }
+}
+
+/// Periods, oldest first. Those with the same cause do not overlap.
+#[derive(Debug, Default)]
+struct DelayPeriods(VecDeque<DelayPeriod>);
+
+impl DelayPeriods {
+    fn add(&mut self, mut new: DelayPeriod) {
+        while let Some(at) = self.0.iter().rposition(|known| known.replica == new.replica)
+            && self.0[at].to_ms >= new.from_ms
+        {
+            new.from_ms = new.from_ms.min(self.0[at].from_ms);
+            new.to_ms = new.to_ms.max(self.0[at].to_ms);
+            self.0.remove(at);
+        }
+        if self.0.len() == PERIODS_KEPT {
+            self.0.pop_front();
+        }
+        self.0.push_back(new);
+    }
+
+    fn latest(&self) -> Vec<DelayPeriod> {
+        self.0.iter().rev().take(PERIODS_REPORTED).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(100_000 + ms)
+    }
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn a_stall_counts_once_and_for_ten_seconds() {
+        let delays = Delays::new(2);
+        let percent = |now_ms| (100.0 * delays.stalled_share(at(now_ms))).round() as u64;
+        delays.note_timer(ms(39), at(0));
+        assert_eq!(percent(0), 0);
+        for second in 1..=10 {
+            delays.note_timer(ms(420), at(second * 1000));
+            delays.note_timer(ms(500), at(second * 1000));
+        }
+        assert_eq!([10_000, 16_000, 20_000].map(percent), [50, 20, 0]);
+    }
+
+    #[test]
+    fn waits_for_the_same_replica_are_joined() {
+        let delays = Delays::new(2);
+        delays.note_replica_wait(0, NodeId(1), ms(300), at(500));
+        delays.note_replica_wait(0, NodeId(2), ms(20), at(500));
+        delays.note_replica_wait(1, NodeId(1), ms(500), at(501));
+        let wait = |during_ms, name: &str| Delay { during_ms, replica: Some(name.to_owned()) };
+        let latest = delays.latest(at(1000), 7000, |node| node.0.to_string());
+        assert_eq!(latest, [wait(6001..6501, "1"), wait(6480..6500, "2")]);
+    }
+
+    #[test]
+    fn only_the_latest_periods_are_kept() {
+        let delays = Delays::new(2);
+        (1..1000).for_each(|second| delays.note_timer(ms(100), at(second * 1000)));
+        assert_eq!(delays.stalls.locked().0.len(), PERIODS_KEPT);
+        assert_eq!(delays.latest(at(0), 0, |_| String::new()).len(), PERIODS_REPORTED);
+    }
+}

@@ -1,0 +1,146 @@
+//! Collects the accesses to the keys that the forecast simulates, until a background thread takes them.
+
+use ringcached_forecast::{AccessKind, KeyAccess, SampleRate};
+use ringcached_protocol::item::{HashedKey, Op, Outcome, Request, Response, StoreMode, Timestamp};
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
+use std::array;
+use std::mem;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// A list takes no more accesses once it has this many bytes. That is several times what a round
+/// brings, once the sample has adapted to the load.
+pub const LIST_BYTES_HIGH: usize = 256 << 10;
+
+/// A worker keeps this many accesses to one key in each period. Such a key is in every simulated cache
+/// already, so further ones would cost time and tell nothing.
+const REPEATS_MAX: u64 = 7;
+const REPEAT_PERIOD_MS: u64 = 128;
+
+/// The sample before the first round. It is sparse, because a node without a server has no rounds.
+const FIRST_ZERO_BITS: u8 = 10;
+
+/// The accesses of this node's clients to sampled keys.
+#[derive(Debug)]
+pub struct KeySample {
+    mask: AtomicU64,
+    workers: Box<[WorkerSample]>,
+}
+
+/// The accesses on one worker.
+#[derive(Debug)]
+#[repr(align(128))]
+pub struct WorkerSample {
+    list: Mutex<Vec<u8>>,
+    /// Recent keys: a mix of the hash and the period, and in the lowest byte the number of accesses.
+    repeats: [AtomicU64; 256],
+}
+
+impl KeySample {
+    pub(crate) fn new(workers: usize) -> Self {
+        let worker =
+            |_| WorkerSample { list: Mutex::default(), repeats: array::from_fn(|_| 0.into()) };
+        Self {
+            mask: SampleRate::new(FIRST_ZERO_BITS).mask().into(),
+            workers: (0..workers).map(worker).collect(),
+        }
+    }
+
+    /// Whether a key is sampled. Requests for other keys pay only for this.
+    #[inline]
+    pub fn includes(&self, hash: KeyHash) -> bool {
+        hash.0 & self.mask.load(Ordering::Relaxed) == 0
+    }
+
+    pub fn of_worker(&self, worker: usize) -> &WorkerSample {
+        &self.workers[worker]
+    }
+
+    /// The number of keys that each sampled one stands for.
+    pub fn one_in(&self) -> u64 {
+        self.mask.load(Ordering::Relaxed) + 1
+    }
+
+    pub fn set_rate(&self, rate: SampleRate) {
+        self.mask.store(rate.mask(), Ordering::Relaxed);
+    }
+
+    /// Takes each worker's list of accesses.
+    pub fn take(&self) -> Vec<Vec<u8>> {
+        self.workers.iter().map(|worker| mem::take(&mut *worker.list.locked())).collect()
+    }
+}
+
+impl WorkerSample {
+    /// Adds a read, which has found a value of this length or none.
+    pub fn add_read(&self, key: HashedKey<'_>, value_len: Option<usize>, now: Timestamp) {
+        if self.admits(key.hash, now) {
+            self.push(&read(key, value_len));
+        }
+    }
+
+    pub fn add(&self, request: &Request<'_>, response: &Response, now: Timestamp) {
+        if !self.admits(request.key.hash, now) {
+            return;
+        }
+        let plain = |kind| KeyAccess::new(request.key.key, kind);
+        let access = match (&request.op, response.outcome) {
+            (Op::Get(_), _) if request.wanted.footprint => return,
+            (Op::Get(get), _) => {
+                let found = response.found().filter(|_| !response.is_placeholder());
+                self.push(&read(request.key, found.map(|item| item.value_len)));
+                let Some(expiry) = get.touch else { return };
+                KeyAccess { left_s: expiry.to_left(now), ..plain(AccessKind::Touch) }
+            }
+            (Op::Touch(expiry), _) => {
+                KeyAccess { left_s: expiry.to_left(now), ..plain(AccessKind::Touch) }
+            }
+            // A larger cache might have had room.
+            (Op::Store(store), Outcome::Stored | Outcome::NoRoom)
+                if !matches!(store.mode, StoreMode::Append | StoreMode::Prepend) =>
+            {
+                let value_len = store.value.len() as u32;
+                KeyAccess {
+                    value_len,
+                    left_s: store.expiry.to_left(now),
+                    ..plain(AccessKind::Write)
+                }
+            }
+            (_, Outcome::Counted { created: true, .. }) => plain(AccessKind::Write),
+            (_, Outcome::Stored | Outcome::Counted { .. }) => plain(AccessKind::Update),
+            // A larger cache might have had the item.
+            (Op::Delete(delete), Outcome::Deleted | Outcome::NotFound) if !delete.invalidate => {
+                plain(AccessKind::Delete)
+            }
+            _ => return,
+        };
+        self.push(&access);
+    }
+
+    #[inline]
+    fn admits(&self, hash: KeyHash, now: Timestamp) -> bool {
+        let place = &self.repeats[(hash.0 >> 56) as usize];
+        let unseen = (hash.0 ^ (now.unix_ms() / REPEAT_PERIOD_MS)) << 8;
+        let repeats = match place.load(Ordering::Relaxed) ^ unseen {
+            REPEATS_MAX => return false,
+            repeats @ ..REPEATS_MAX => repeats,
+            _ => 0,
+        };
+        place.store(unseen + repeats + 1, Ordering::Relaxed);
+        true
+    }
+
+    #[inline(never)]
+    fn push(&self, access: &KeyAccess<'_>) {
+        let mut list = self.list.locked();
+        if list.len() < LIST_BYTES_HIGH {
+            access.append_to(&mut list);
+        }
+    }
+}
+
+fn read(key: HashedKey<'_>, value_len: Option<usize>) -> KeyAccess<'_> {
+    let kind = if value_len.is_some() { AccessKind::Hit } else { AccessKind::Miss };
+    KeyAccess { value_len: value_len.unwrap_or(0) as u32, ..KeyAccess::new(key.key, kind) }
+}

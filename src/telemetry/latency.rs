@@ -1,0 +1,254 @@
+//! How long clients' requests take, as histograms. Only the worker itself writes its own.
+//!
+//! Requests that arrive together are answered together. Each of them counts with the time of the
+//! whole batch, because that is how long its client waits.
+
+use crate::counters::{Counter, Counters};
+use crate::histogram::{BucketCounts, Histogram};
+use ringcached_report::{LATENCY_BOUNDS_US, latency_quantile};
+use std::array;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// The groups of commands with a histogram of their own.
+pub const COMMANDS: [&str; 6] = ["get", "set", "touch", "delete", "incr", "debug"];
+
+const BUCKETS: usize = LATENCY_BOUNDS_US.len() + 1;
+
+/// The number of requests of each group in [`COMMANDS`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestCounts([u64; COMMANDS.len()]);
+
+impl RequestCounts {
+    /// The requests that a worker has counted so far. Each key of a line counts.
+    pub fn of(counters: &Counters) -> Self {
+        let sum = |counts: &[&Counter]| counts.iter().map(|count| count.count()).sum::<u64>();
+        let Counters { cmd_get, get_errors, cmd_touch, touch_errors, cmd_meta, .. } = counters;
+        let Counters { cmd_set, set_errors, store_too_large, store_no_memory, .. } = counters;
+        let Counters { delete_hits, delete_misses, delete_errors, .. } = counters;
+        let Counters { incr_hits, incr_misses, incr_errors, .. } = counters;
+        let Counters { decr_hits, decr_misses, decr_errors, .. } = counters;
+        Self([
+            sum(&[cmd_get, get_errors]),
+            sum(&[cmd_set, set_errors, store_too_large, store_no_memory]),
+            sum(&[cmd_touch, touch_errors]),
+            sum(&[delete_hits, delete_misses, delete_errors]),
+            sum(&[incr_hits, incr_misses, incr_errors, decr_hits, decr_misses, decr_errors]),
+            cmd_meta.count(),
+        ])
+    }
+
+    /// The requests since an earlier count.
+    pub fn since(self, earlier: Self) -> Self {
+        Self(array::from_fn(|command| self.0[command].wrapping_sub(earlier.0[command])))
+    }
+
+    /// The number of all requests.
+    pub fn total(self) -> u64 {
+        self.0.iter().sum()
+    }
+
+    /// The requests of both counts.
+    pub fn and(self, others: Self) -> Self {
+        Self(array::from_fn(|command| self.0[command] + others.0[command]))
+    }
+}
+
+/// What one worker remembers between batches, in order to time them.
+#[derive(Debug)]
+pub struct BatchMarks {
+    /// When the input of the next batch was found ready, if it has waited since.
+    ready_since: Cell<Option<Instant>>,
+    /// The worker's counts when it last recorded a latency.
+    recorded: Cell<RequestCounts>,
+}
+
+impl BatchMarks {
+    pub fn new(counters: &Counters) -> Self {
+        Self { ready_since: Cell::default(), recorded: Cell::new(RequestCounts::of(counters)) }
+    }
+
+    #[inline]
+    pub fn set_ready_since(&self, since: Option<Instant>) {
+        self.ready_since.set(since);
+    }
+
+    #[inline]
+    pub fn take_ready_since(&self) -> Option<Instant> {
+        self.ready_since.take()
+    }
+
+    /// The requests that the worker has counted since the last call.
+    #[inline]
+    pub fn take_requests(&self, counters: &Counters) -> RequestCounts {
+        let counts = RequestCounts::of(counters);
+        counts.since(self.recorded.replace(counts))
+    }
+}
+
+/// Where requests were answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestPath {
+    /// On this node alone.
+    Local,
+    /// Only after other nodes had executed a request, or had acknowledged a copy.
+    Remote,
+}
+
+impl RequestPath {
+    /// Both paths.
+    pub const ALL: [Self; 2] = [Self::Local, Self::Remote];
+
+    /// The name in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Remote => "remote",
+        }
+    }
+}
+
+/// The latencies of one worker.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct Latencies([[GroupLatencies; COMMANDS.len()]; RequestPath::ALL.len()]);
+
+/// The latencies of one group of commands on one path.
+#[derive(Debug, Default)]
+struct GroupLatencies {
+    histogram: Histogram<BUCKETS>,
+    sum_ns: Counter,
+}
+
+impl Latencies {
+    /// Records a batch of requests. Only the worker itself may call this.
+    #[inline]
+    pub fn record(&self, path: RequestPath, requests: RequestCounts, took: Duration) {
+        let ns = took.as_nanos() as u64;
+        let us = ns.div_ceil(1000);
+        let bucket = LATENCY_BOUNDS_US.partition_point(|&bound| bound < us);
+        for (group, &count) in self.0[path as usize].iter().zip(&requests.0) {
+            if count > 0 {
+                group.histogram.bucket(bucket).add(count);
+                group.sum_ns.add(count * ns);
+            }
+        }
+    }
+}
+
+/// The latencies of one group of commands on one path, of all workers together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LatencySum {
+    /// Requests in each bucket: one more than there are bounds.
+    pub buckets: BucketCounts<BUCKETS>,
+    /// The sum of all latencies.
+    pub total: Duration,
+}
+
+impl LatencySum {
+    /// Adds up the workers' histograms of one group in [`COMMANDS`].
+    pub fn of<'a>(
+        workers: impl IntoIterator<Item = &'a Latencies>,
+        path: RequestPath,
+        command: usize,
+    ) -> Self {
+        let mut sum = Self::default();
+        for Latencies(worker) in workers {
+            let group = &worker[path as usize][command];
+            sum.buckets = sum.buckets.and(&group.histogram.counts());
+            sum.total += Duration::from_nanos(group.sum_ns.count());
+        }
+        sum
+    }
+
+    /// The requests since an earlier sum.
+    pub fn since(&self, earlier: &Self) -> Self {
+        let buckets = self.buckets.since(&earlier.buckets);
+        Self { buckets, total: self.total.saturating_sub(earlier.total) }
+    }
+
+    /// The latency that this share of the requests did not exceed; zero without requests.
+    pub fn quantile(&self, share: f64) -> Duration {
+        Duration::from_secs_f64(latency_quantile(&self.buckets.0, share).unwrap_or_default())
+    }
+
+    /// The number of requests.
+    pub fn count(&self) -> u64 {
+        self.buckets.total()
+    }
+}
+
+/// A [`LatencySum`] with its group of commands and its path.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandLatencies {
+    pub command: &'static str,
+    pub path: RequestPath,
+    pub sum: LatencySum,
+}
+
+impl CommandLatencies {
+    /// Adds up the workers' histograms of every group, local requests first.
+    pub fn all(workers: &[Latencies]) -> impl Iterator<Item = Self> {
+        RequestPath::ALL.into_iter().flat_map(move |path| {
+            COMMANDS.into_iter().enumerate().map(move |(number, command)| Self {
+                command,
+                path,
+                sum: LatencySum::of(workers, path, number),
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::counters::Sums;
+
+    #[test]
+    fn failed_requests_have_a_latency() {
+        let counters = Counters::default();
+        counters.cmd_get.add(1);
+        let Counters { get_errors, set_errors, touch_errors, .. } = &counters;
+        let Counters { delete_errors, incr_errors, decr_errors, .. } = &counters;
+        let errors =
+            [get_errors, set_errors, touch_errors, delete_errors, incr_errors, decr_errors];
+        for errors in errors {
+            errors.add(1);
+        }
+        counters.store_too_large.add(1);
+        assert_eq!(RequestCounts::of(&counters), RequestCounts([2, 2, 1, 1, 2, 0]));
+        assert_eq!(Sums::of([&counters]).requests(), 8);
+    }
+
+    #[test]
+    fn each_request_of_a_batch_counts_with_the_time_of_the_batch() {
+        let counters = Counters::default();
+        let latencies = [Latencies::default()];
+        let before = RequestCounts::of(&counters);
+        counters.cmd_get.add(3);
+        counters.decr_misses.add(1);
+        let requests = RequestCounts::of(&counters).since(before);
+        latencies[0].record(RequestPath::Local, requests, Duration::from_nanos(1500));
+        latencies[0].record(RequestPath::Remote, requests.and(requests), Duration::from_secs(60));
+        let sum = |path, command| LatencySum::of(&latencies, path, command);
+        let gets = sum(RequestPath::Local, 0);
+        assert_eq!((gets.buckets.0[1], gets.count()), (3, 3), "up to 2 microseconds");
+        assert_eq!(gets.total, Duration::from_nanos(4500));
+        assert_eq!(sum(RequestPath::Remote, 4).buckets.0[BUCKETS - 1], 2);
+        assert_eq!(sum(RequestPath::Local, 1), LatencySum::default());
+    }
+
+    #[test]
+    fn a_bound_belongs_to_its_bucket() {
+        let latencies = [Latencies::default()];
+        for us in LATENCY_BOUNDS_US {
+            let requests = RequestCounts([1, 0, 0, 0, 0, 0]);
+            latencies[0].record(RequestPath::Local, requests, Duration::from_micros(us));
+        }
+        let sum = LatencySum::of(&latencies, RequestPath::Local, 0);
+        assert!(
+            sum.buckets.0[..LATENCY_BOUNDS_US.len()].iter().all(|&count| count == 1),
+            "{sum:?}"
+        );
+    }
+}

@@ -1,0 +1,64 @@
+//! What a node measures about itself: its clock, counters, latencies, hot keys and log.
+//!
+//! This crate owns the instruments, and the numbers of the threads that write to them. Each thread has
+//! its own, so measuring a request makes no worker wait for another.
+//!
+//! It must not know what is done with a request, or that a node has peers to call. It only keeps
+//! figures. `ringcached-node` turns them into `stats` replies, metrics and reports.
+
+mod clock;
+mod connections;
+mod counters;
+mod delays;
+mod drops;
+mod failures;
+mod forecast_exchange;
+mod heartbeats;
+mod histogram;
+mod hot_keys;
+mod key_sample;
+mod latency;
+mod log;
+mod namespace_counters;
+mod prefix_loads;
+mod prefixes;
+mod recent;
+mod repeated_lines;
+mod request_stats;
+mod slow_log;
+mod threads;
+mod tracked_reads;
+mod verbosity;
+mod wait_times;
+mod watch;
+mod wiring;
+
+pub use clock::{Clock, now};
+pub use connections::{ConnectionCount, TlsCount};
+pub use counters::{Counter, Counters, Sums};
+pub use delays::Delays;
+pub use drops::RecentDrops;
+pub use failures::{FailureTotals, failed_requests};
+pub use forecast_exchange::{ForecastExchange, ForecastResults, SampleBatch};
+pub use heartbeats::{HEARTBEAT_PERIOD, HUNG_AFTER, Heartbeats};
+pub use histogram::BucketCounts;
+pub use hot_keys::{HeavyKeys, HotKeys, RequestSample, SampledOp, heaviest};
+pub use key_sample::{KeySample, LIST_BYTES_HIGH, WorkerSample};
+pub use latency::{
+    BatchMarks, COMMANDS, CommandLatencies, Latencies, LatencySum, RequestCounts, RequestPath,
+};
+pub use log::{Log, LogFormat};
+pub use namespace_counters::{Counted, NamespaceCounters, NamespaceTotals};
+pub use prefix_loads::PrefixLoads;
+pub use prefixes::{Counts, Prefixes};
+pub use recent::{CounterSample, RecentCounters};
+pub use repeated_lines::{
+    IGNORED_GOSSIP, REFUSED_CONNECTION, RecentRequesters, RefusalLog, Requester,
+};
+pub use request_stats::RequestStats;
+pub use slow_log::SlowLog;
+pub use threads::Threads;
+pub use verbosity::Verbosity;
+pub use wait_times::{WaitHistogram, WaitTimes};
+pub use watch::{Topic, Topics, WATCHER_BYTES_MAX, WatchCount, Watcher, Watchers};
+pub use wiring::{TelemetryConfig, TelemetryParts};

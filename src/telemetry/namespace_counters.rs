@@ -1,0 +1,68 @@
+//! Counts the requests of this node's clients by namespace.
+
+use crate::counters::Counter;
+use ringcached_namespace::{NAMESPACE_IDS, NamespaceId};
+use ringcached_store::NamespaceStats;
+
+/// How a request counts for its namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Counted {
+    Miss,
+    Hit,
+    /// Anything but a read.
+    Write,
+    /// The request was not executed.
+    Error,
+}
+
+impl Counted {
+    #[inline]
+    pub fn read(is_hit: bool) -> Self {
+        if is_hit { Self::Hit } else { Self::Miss }
+    }
+}
+
+/// The counters of one worker.
+#[derive(Debug)]
+#[repr(align(128))]
+pub struct NamespaceCounters([[Counter; 4]; NAMESPACE_IDS]);
+
+impl NamespaceCounters {
+    #[inline]
+    pub fn of(&self, id: NamespaceId, counted: Counted) -> &Counter {
+        &self.0[id.index()][counted as usize]
+    }
+}
+
+impl Default for NamespaceCounters {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Default::default()))
+    }
+}
+
+/// The figures of one namespace on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceTotals {
+    pub hits: u64,
+    pub misses: u64,
+    pub writes: u64,
+    pub errors: u64,
+    pub stored: NamespaceStats,
+}
+
+impl NamespaceTotals {
+    /// The counts since an earlier reading, with the present sizes.
+    pub fn since(&self, earlier: &Self) -> Self {
+        Self {
+            hits: self.hits.saturating_sub(earlier.hits),
+            misses: self.misses.saturating_sub(earlier.misses),
+            writes: self.writes.saturating_sub(earlier.writes),
+            errors: self.errors.saturating_sub(earlier.errors),
+            stored: NamespaceStats {
+                evicted: self.stored.evicted.saturating_sub(earlier.stored.evicted),
+                refused: self.stored.refused.saturating_sub(earlier.stored.refused),
+                ..self.stored
+            },
+        }
+    }
+}

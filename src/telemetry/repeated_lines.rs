@@ -1,0 +1,245 @@
+//! Log lines that another machine causes: refused nodes, and clients that change this node. Repeated
+//! lines are counted and left out, so that no machine can fill the log.
+
+use ringcached_protocol::item::Timestamp;
+use ringcached_report::RejectedPeer;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tracing::warn;
+
+/// Maximum machines and causes that the log remembers, so that repeated lines about them are not
+/// logged each time.
+const REPEATED_LINES_MAX: usize = 256;
+
+/// How log lines about refused connections begin.
+pub const REFUSED_CONNECTION: &str = "refused a connection from";
+
+/// How log lines about gossip from strangers begin.
+pub const IGNORED_GOSSIP: &str = "ignored gossip from";
+
+/// Milliseconds between two lines about the same machine and reason.
+const REFUSAL_PAUSE_MS: u64 = 60_000;
+
+/// A machine is still being rejected if it was within this time. Nodes look for each other at least
+/// that often.
+const REJECTION_LASTS_MS: u64 = 20_000;
+
+/// Rejections in a row before a machine is reported. One or two happen when a node restarts.
+const REJECTIONS_REPORTED_MIN: u64 = 3;
+
+/// Maximum machines and reasons in a report.
+const REJECTED_PEERS_MAX: usize = 16;
+
+/// Logs refusals between nodes. A repeated refusal is logged once a minute, with its number.
+#[derive(Debug, Default)]
+pub struct RefusalLog {
+    lines: Mutex<RepeatedLines<REFUSAL_PAUSE_MS>>,
+    refused: AtomicU64,
+    rejected: Mutex<BTreeMap<(IpAddr, String), RejectionStreak>>,
+}
+
+#[derive(Debug, Default)]
+struct RejectionStreak {
+    count: u64,
+    ends_at: Timestamp,
+}
+
+impl RefusalLog {
+    /// Logs that this node has turned another machine away, and remembers it for reports.
+    pub fn reject(&self, what: &str, from: SocketAddr, why: &str, now: Timestamp) {
+        self.warn(what, from, why, now);
+        let mut rejected = self.rejected.locked();
+        rejected.retain(|_, streak| now < streak.ends_at);
+        let key = (from.ip(), why.to_owned());
+        if rejected.len() < REJECTED_PEERS_MAX || rejected.contains_key(&key) {
+            let streak = rejected.entry(key).or_default();
+            streak.count += 1;
+            streak.ends_at = now.after_ms(REJECTION_LASTS_MS);
+        }
+    }
+
+    /// The machines that this node keeps turning away.
+    pub fn rejected_peers(&self, now: Timestamp) -> Vec<RejectedPeer> {
+        let rejected = self.rejected.locked();
+        let ongoing = rejected
+            .iter()
+            .filter(|(_, streak)| now < streak.ends_at && streak.count >= REJECTIONS_REPORTED_MIN);
+        let peer = |(address, reason): &(IpAddr, String)| RejectedPeer {
+            address: address.to_string(),
+            reason: reason.clone(),
+        };
+        ongoing.map(|(key, _)| peer(key)).collect()
+    }
+
+    /// Logs what went wrong with another machine, unless the log said so lately.
+    pub fn warn(&self, what: &str, with: SocketAddr, why: &str, now: Timestamp) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        let mut refusals = self.lines.locked();
+        if let Some(before) = refusals.count(Some(with.ip()), format!("{what} {why}"), now) {
+            warn!(before = (before > 0).then_some(before), "{what} {}: {why}", with.ip());
+        }
+    }
+
+    /// The number of refusals, logged or not.
+    pub fn count(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+}
+
+/// Milliseconds between two lines about the same machine and command.
+const REQUESTER_PAUSE_MS: u64 = 10_000;
+
+/// The clients that changed the node lately.
+#[derive(Debug, Default)]
+pub struct RecentRequesters(Mutex<RepeatedLines<REQUESTER_PAUSE_MS>>);
+
+/// The client that sent a command, as log lines name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Requester {
+    address: Option<SocketAddr>,
+    /// How often a line about the same command was left out before.
+    left_out: u64,
+}
+
+impl RecentRequesters {
+    /// The client with this address, for a log line about its command. None if the log named the
+    /// same machine and command a moment ago.
+    pub fn find(
+        &self,
+        command: &str,
+        address: Option<SocketAddr>,
+        now: Timestamp,
+    ) -> Option<Requester> {
+        let machine = address.map(|address| address.ip().to_canonical());
+        let mut lines = self.0.locked();
+        let left_out = lines.count(machine, command.to_owned(), now)?;
+        Some(Requester { address, left_out })
+    }
+}
+
+impl fmt::Display for Requester {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.address {
+            Some(address) => address.fmt(f)?,
+            None => f.write_str("a client of the Unix socket")?,
+        }
+        match self.left_out {
+            0 => Ok(()),
+            count => write!(f, " ({count} more since the last such line)"),
+        }
+    }
+}
+
+/// The lines of the last `PAUSE_MS` milliseconds, by the machine that caused them. It is none for a
+/// program on this machine that has no address.
+#[derive(Debug, Default)]
+struct RepeatedLines<const PAUSE_MS: u64> {
+    known: BTreeMap<(Option<IpAddr>, String), KnownLine>,
+}
+
+#[derive(Debug)]
+struct KnownLine {
+    logged_ms: u64,
+    /// Repetitions since then.
+    count: u64,
+}
+
+impl<const PAUSE_MS: u64> RepeatedLines<PAUSE_MS> {
+    /// Counts a line. Returns how often it was left out since it was logged, or none if that was a
+    /// moment ago: then the line is to be left out again.
+    fn count(&mut self, from: Option<IpAddr>, line: String, now: Timestamp) -> Option<u64> {
+        let now_ms = now.unix_ms();
+        let key = (from, line);
+        if let Some(known) = self.known.get_mut(&key) {
+            if now_ms < known.logged_ms + PAUSE_MS {
+                known.count += 1;
+                return None;
+            }
+            let count = known.count;
+            *known = KnownLine { logged_ms: now_ms, count: 0 };
+            return Some(count);
+        }
+        self.known.retain(|_, known| now_ms < known.logged_ms + PAUSE_MS);
+        if self.known.len() >= REPEATED_LINES_MAX {
+            // More lines would add nothing to those already logged.
+            return None;
+        }
+        self.known.insert(key, KnownLine { logged_ms: now_ms, count: 0 });
+        Some(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    const PAUSE_MS: u64 = 1000;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(1_000_000 + ms)
+    }
+
+    #[test]
+    fn a_repeated_line_is_logged_after_a_pause_and_counted() {
+        let mut lines = RepeatedLines::<PAUSE_MS>::default();
+        let mut count =
+            |line: &str, ms| lines.count(Some(Ipv4Addr::LOCALHOST.into()), line.to_owned(), at(ms));
+        assert_eq!(count("the secret differs", 0), Some(0));
+        for ms in 1..10 {
+            assert_eq!(count("the secret differs", ms), None);
+        }
+        assert_eq!(count("it is too old", 10), Some(0));
+        assert_eq!(count("the secret differs", PAUSE_MS), Some(9));
+    }
+
+    #[test]
+    fn a_machine_is_reported_while_it_keeps_being_rejected() {
+        let log = RefusalLog::default();
+        let reject = |number: u32, ms| {
+            log.reject(IGNORED_GOSSIP, (Ipv4Addr::from(number), 1).into(), "why", at(ms));
+            log.rejected_peers(at(ms)).len()
+        };
+        assert_eq!([0, 500, 1000].map(|ms| reject(1, ms)), [0, 0, 1]);
+        assert_eq!(log.rejected_peers(at(1000 + REJECTION_LASTS_MS)), []);
+        let many = (0..300).map(|number| reject(number / 3, 60_000));
+        assert_eq!(many.max(), Some(REJECTED_PEERS_MAX));
+    }
+
+    #[test]
+    fn many_machines_take_bounded_memory() {
+        let mut lines = RepeatedLines::<PAUSE_MS>::default();
+        let mut count = |number: u32, ms| {
+            lines.count(Some(Ipv4Addr::from(number).into()), String::new(), at(ms))
+        };
+        let logged = (0..2 * REPEATED_LINES_MAX as u32).filter_map(|number| count(number, 0));
+        assert_eq!(logged.count(), REPEATED_LINES_MAX);
+        assert!(count(9, PAUSE_MS).is_some());
+        assert!(lines.known.len() <= REPEATED_LINES_MAX);
+    }
+
+    #[test]
+    fn a_client_is_named_once_in_ten_seconds_for_each_command() {
+        let requesters = RecentRequesters::default();
+        // Port 0 stands for a Unix socket.
+        let find = |command, port: u16, ms| {
+            let now = Timestamp::from_unix_ms(1_000_000 + ms);
+            let address = (port > 0).then(|| SocketAddr::from(([10, 0, 0, 7], port)));
+            let found = requesters.find(command, address, now);
+            found.map(|requester| requester.to_string())
+        };
+        assert_eq!(find("flush_all", 1, 0).unwrap(), "10.0.0.7:1");
+        for ms in 1..10 {
+            assert_eq!(find("flush_all", 1, ms), None);
+        }
+        assert_eq!(find("flush_all", 2, 10), None, "a new connection of the same machine");
+        assert_eq!(find("shutdown", 2, 10).unwrap(), "10.0.0.7:2");
+        assert_eq!(find("flush_all", 0, 10).unwrap(), "a client of the Unix socket");
+        let next = find("flush_all", 2, REQUESTER_PAUSE_MS).unwrap();
+        assert_eq!(next, "10.0.0.7:2 (10 more since the last such line)");
+    }
+}

@@ -1,0 +1,98 @@
+//! The figures that requests leave behind.
+
+use crate::counters::{Counters, Sums};
+use crate::hot_keys::HotKeys;
+use crate::key_sample::KeySample;
+use crate::latency::Latencies;
+use crate::prefixes::Prefixes;
+use crate::slow_log::SlowLog;
+use crate::wait_times::WaitTimes;
+use crate::wiring::TelemetryConfig;
+use ringcached_sync::Locked;
+use std::sync::{Arc, Mutex};
+
+/// The instruments that requests write to, and the sums over all threads.
+#[derive(Debug)]
+pub struct RequestStats {
+    /// The latencies of each thread's requests.
+    pub latencies: Box<[Latencies]>,
+    /// The hot keys of each thread.
+    pub hot_keys: Box<[HotKeys]>,
+    /// The requests from which hit ratios are forecast.
+    pub key_sample: KeySample,
+    /// Request counts by key prefix.
+    pub prefixes: Prefixes,
+    /// The latest slow requests of this node's clients.
+    pub slow_log: SlowLog,
+    /// How long requests wait for other nodes.
+    pub wait_times: WaitTimes,
+    /// Counts the reads that this process answers without a connection.
+    pub local_reads: Counters,
+    prefix_delimiter: u8,
+    for_clients: Box<[Arc<Counters>]>,
+    for_peers: Box<[Counters]>,
+    /// The totals at the last reset.
+    sums_at_reset: Mutex<[Sums; 2]>,
+}
+
+impl RequestStats {
+    pub(crate) fn new(threads: usize, config: TelemetryConfig) -> Self {
+        Self {
+            latencies: (0..threads).map(|_| Latencies::default()).collect(),
+            hot_keys: (0..threads).map(|_| HotKeys::default()).collect(),
+            key_sample: KeySample::new(threads),
+            prefixes: Prefixes::new(config.prefix_delimiter, config.counts_prefixes),
+            slow_log: SlowLog::new(config.slow_request_ms, threads),
+            wait_times: WaitTimes::default(),
+            local_reads: Counters::default(),
+            prefix_delimiter: config.prefix_delimiter,
+            for_clients: (0..threads).map(|_| Arc::default()).collect(),
+            for_peers: (0..threads).map(|_| Counters::default()).collect(),
+            sums_at_reset: Mutex::default(),
+        }
+    }
+
+    /// One thread's counters for this node's own clients. Only that thread may change them.
+    pub fn counters(&self, thread: usize) -> &Arc<Counters> {
+        &self.for_clients[thread]
+    }
+
+    /// One thread's counters for requests that other nodes forwarded.
+    #[inline]
+    pub fn counters_for_peers(&self, thread: usize) -> &Counters {
+        &self.for_peers[thread]
+    }
+
+    /// The byte that ends a key's prefix.
+    pub fn prefix_delimiter(&self) -> u8 {
+        self.prefix_delimiter
+    }
+
+    /// The sums of all requests since the start: for clients, and for other nodes.
+    pub fn totals(&self) -> [Sums; 2] {
+        let for_clients = self.for_clients.iter().map(Arc::as_ref).chain([&self.local_reads]);
+        [Sums::of(for_clients), Sums::of(&self.for_peers)]
+    }
+
+    /// The sums of all requests from this node's clients since the last reset, including those that
+    /// other nodes executed.
+    #[must_use]
+    pub fn sums(&self) -> Sums {
+        let before = *self.sums_at_reset.locked();
+        self.totals()[0].since(&before[0])
+    }
+
+    /// The sums of all requests that this node executed for other nodes since the last reset.
+    #[must_use]
+    pub fn sums_for_peers(&self) -> Sums {
+        let before = *self.sums_at_reset.locked();
+        self.totals()[1].since(&before[1])
+    }
+
+    /// Resets all counts to zero.
+    pub fn reset_counts(&self) {
+        let sums = self.totals();
+        *self.sums_at_reset.locked() = sums;
+        self.prefixes.reset();
+    }
+}

@@ -1,0 +1,150 @@
+//! The slow log: the latest requests of this node's clients that took long.
+
+use ringcached_report::SlowRequest;
+use ringcached_sync::Locked;
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Slow requests that a node remembers. Each takes less than a kilobyte.
+const SLOW_REQUESTS_KEPT: usize = 128;
+
+/// Slow requests of one second that a node remembers, so that an overload does not replace all
+/// earlier ones.
+const SLOW_REQUESTS_PER_S: usize = 16;
+
+/// In a second with many slow requests, one replaces another only if it took this many times as
+/// long.
+const SLOWER_BY: f64 = 1.5;
+
+/// The latest slow requests of this node's clients. If there are many in one second, only the
+/// slowest of them are kept.
+#[derive(Debug)]
+pub struct SlowLog {
+    threshold_ns: AtomicU64,
+    /// Each worker has its own, because all of them have slow requests when another node is slow.
+    by_worker: Box<[Mutex<SlowRequests>]>,
+}
+
+/// Slow requests, latest last.
+#[derive(Debug, Default)]
+struct SlowRequests(VecDeque<SlowRequest>);
+
+impl SlowLog {
+    /// Creates an empty log of requests that take at least `threshold_ms`.
+    pub(crate) fn new(threshold_ms: u64, workers: usize) -> Self {
+        let by_worker = (0..workers).map(|_| Mutex::default()).collect();
+        let log = Self { threshold_ns: AtomicU64::new(0), by_worker };
+        log.set_threshold(threshold_ms);
+        log
+    }
+
+    /// Changes the time from which on a request is slow.
+    pub fn set_threshold(&self, threshold_ms: u64) {
+        self.threshold_ns.store(threshold_ms.saturating_mul(1_000_000), Ordering::Relaxed);
+    }
+
+    /// Whether a request that took this long is slow.
+    #[inline]
+    pub fn is_slow(&self, took: Duration) -> bool {
+        took.as_nanos() as u64 >= self.threshold_ns.load(Ordering::Relaxed)
+    }
+
+    /// Whether a request that ends now belongs in the log. During an overload this is false for most
+    /// requests, so it is asked before they are described.
+    pub fn has_room(&self, worker: usize, time_ms: u64, took: Duration) -> bool {
+        self.by_worker[worker].locked().has_room(time_ms, took.as_secs_f64())
+    }
+
+    /// Adds a request. It replaces the oldest one, or the fastest one of the last second.
+    pub fn add(&self, worker: usize, request: SlowRequest) {
+        self.by_worker[worker].locked().add(request);
+    }
+
+    /// At most `count` slow requests, latest first.
+    pub fn latest(&self, count: usize) -> Vec<SlowRequest> {
+        let mut all: Vec<_> = self.by_worker.iter().flat_map(|it| it.locked().0.clone()).collect();
+        all.sort_by_key(|request| request.time_ms);
+        let mut kept = SlowRequests::default();
+        for request in all {
+            if kept.has_room(request.time_ms, request.total_s) {
+                kept.add(request);
+            }
+        }
+        kept.0.into_iter().rev().take(count).collect()
+    }
+}
+
+impl SlowRequests {
+    fn has_room(&self, time_ms: u64, total_s: f64) -> bool {
+        let (count, fastest) = of_last_second(&self.0, time_ms);
+        count < SLOW_REQUESTS_PER_S
+            || fastest.is_some_and(|at| total_s >= self.0[at].total_s * SLOWER_BY)
+    }
+
+    fn add(&mut self, request: SlowRequest) {
+        let (count, fastest) = of_last_second(&self.0, request.time_ms);
+        if count >= SLOW_REQUESTS_PER_S
+            && let Some(at) = fastest
+        {
+            self.0.remove(at);
+        }
+        if self.0.len() >= SLOW_REQUESTS_KEPT {
+            self.0.pop_front();
+        }
+        self.0.push_back(request);
+    }
+}
+
+/// The number of requests in the second before `time_ms`, and the index of the fastest of them.
+fn of_last_second(requests: &VecDeque<SlowRequest>, time_ms: u64) -> (usize, Option<usize>) {
+    let is_recent = |(_, request): &(usize, &SlowRequest)| request.time_ms + 1000 > time_ms;
+    let recent = requests.iter().enumerate().rev().take_while(is_recent);
+    let fastest =
+        recent.clone().min_by(|(_, one), (_, other)| one.total_s.total_cmp(&other.total_s));
+    (recent.count(), fastest.map(|(at, _)| at))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(time_ms: u64, ms: u64) -> SlowRequest {
+        let total_s = Duration::from_millis(ms).as_secs_f64();
+        SlowRequest { time_ms, total_s, ..SlowRequest::default() }
+    }
+
+    #[test]
+    fn the_latest_requests_are_kept() {
+        let log = SlowLog::new(10, 2);
+        let took = [9, 10].map(Duration::from_millis);
+        assert_eq!(took.map(|took| log.is_slow(took)), [false, true]);
+        let all = SLOW_REQUESTS_KEPT as u64 + 3;
+        (1..=all).for_each(|second| log.add(second as usize % 2, request(second * 1000, 20)));
+        let times: Vec<u64> = log.latest(usize::MAX).iter().map(|one| one.time_ms / 1000).collect();
+        assert_eq!(times, (4..=all).rev().collect::<Vec<_>>());
+        assert_eq!(log.latest(1), [request(all * 1000, 20)]);
+    }
+
+    #[test]
+    fn the_slowest_requests_of_a_second_are_kept() {
+        let log = SlowLog::new(10, 2);
+        log.add(0, request(1000, 11));
+        let many = SLOW_REQUESTS_PER_S as u64;
+        (0..many).for_each(|at| log.add(0, request(5000 + at, 100 + at)));
+        let has_room = |time_ms, ms| log.has_room(0, time_ms, Duration::from_millis(ms));
+        assert_eq!(
+            [has_room(5500, 149), has_room(5500, 151), has_room(6500, 10)],
+            [false, true, true]
+        );
+        log.add(1, request(5500, 500));
+        let kept = log.latest(usize::MAX);
+        assert_eq!(kept.len(), SLOW_REQUESTS_PER_S + 1);
+        assert_eq!(
+            (kept[0].clone(), kept[kept.len() - 1].clone()),
+            (request(5500, 500), request(1000, 11))
+        );
+        assert!(!kept.contains(&request(5000, 100)), "it was the fastest");
+    }
+}
