@@ -10,6 +10,7 @@
 
 use super::buffers::{ConnectionBuffers, PartialValue};
 use super::record::{CloseReason, CloseSignal, ConnectionPhase};
+use super::registry::ReclaimFrom;
 use super::stream::{Stream, has_input, poll_send, poll_sent};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, Next, Output, Progress};
@@ -378,7 +379,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             }
             self.slot.worker.connections().count_read(received);
             self.slot.record.count_transfer(received, self.slot.worker.now_s());
-            if self.slot.reserve(body.bytes(), true).is_err() {
+            if self.slot.reserve(body.bytes(), ReclaimFrom::StalledReadersFirst).is_err() {
                 self.refuse(OUT_OF_MEMORY);
                 return Poll::Ready(Ok(()));
             }
@@ -411,8 +412,11 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     fn update_reservation(&mut self) {
         let buffered = self.buffers.as_ref().map_or(0, |buffers| buffers.bytes());
         let bytes = buffered + self.handler.held();
-        let writes = matches!(self.step, ConnectionStep::Body | ConnectionStep::AwaitReplies);
-        if self.slot.reserve(bytes, writes).is_err() {
+        let reclaim = match self.step {
+            ConnectionStep::Body | ConnectionStep::AwaitReplies => ReclaimFrom::StalledReadersFirst,
+            _ => ReclaimFrom::Largest,
+        };
+        if self.slot.reserve(bytes, reclaim).is_err() {
             self.refuse(OUT_OF_MEMORY);
         }
     }
@@ -456,7 +460,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             self.buffers_mut().unsent = Some(out);
         }
         // A reservation of zero bytes never fails.
-        let _ = self.slot.reserve(0, false);
+        let _ = self.slot.reserve(0, ReclaimFrom::Largest);
     }
 }
 

@@ -193,7 +193,7 @@ impl ConnectionRecord {
         self.transferred.load(Relaxed)
     }
 
-    /// Notes that a request was answered, which restarts the timeout.
+    /// Records that a request was answered, which restarts the timeout.
     pub(super) fn answered(&self, now_s: u32) {
         self.last_s.store(now_s, Relaxed);
         self.since_s.store(now_s, Relaxed);
@@ -247,7 +247,7 @@ impl ConnectionRecord {
         self.send_first_signal(signal);
     }
 
-    /// Notes that the connection holds no memory any more. Others that need memory have to choose
+    /// Records that the connection holds no memory any more. Others that need memory have to choose
     /// another connection.
     pub(super) fn clear_memory_signal(&self) {
         let release = CloseSignal::ReleaseMemory as u8;

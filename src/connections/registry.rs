@@ -74,6 +74,15 @@ impl ConnectionList {
     }
 }
 
+/// Which connections have to give up their memory when the budget is exhausted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReclaimFrom {
+    /// The connection that holds most.
+    Largest,
+    /// Clients that do not read their replies, and then the connection that holds most.
+    StalledReadersFirst,
+}
+
 /// Counters of rare events, shared by all workers.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionCounts {
@@ -217,9 +226,13 @@ impl ConnectionRegistry {
     /// Tells connections to release memory until `needed` bytes are on their way back, and returns
     /// how many are. Connections that were told earlier count.
     ///
-    /// With `writes`, clients that do not read their replies are told first. If that is not enough,
-    /// the connection that holds most is told, provided that it holds more than `bytes`.
-    pub(super) fn request_memory(&self, needed: usize, bytes: usize, writes: bool) -> usize {
+    /// The connection that holds most is told only if it holds more than `bytes`.
+    pub(super) fn request_memory(
+        &self,
+        needed: usize,
+        bytes: usize,
+        reclaim: ReclaimFrom,
+    ) -> usize {
         let now_s = self.clock_s();
         let mut releasing = 0;
         let mut others = Vec::new();
@@ -229,7 +242,8 @@ impl ConnectionRegistry {
                     (0, _) => {}
                     (reserved, CloseSignal::ReleaseMemory) => releasing += reserved,
                     (reserved, CloseSignal::None) => {
-                        let ignores_replies = writes && record.ignores_replies(now_s);
+                        let ignores_replies = reclaim == ReclaimFrom::StalledReadersFirst
+                            && record.ignores_replies(now_s);
                         if ignores_replies || reserved > bytes {
                             others.push((ignores_replies, reserved, Arc::clone(record)));
                         }

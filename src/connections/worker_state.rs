@@ -4,7 +4,9 @@ use super::budget::{Budget, OverBudget, round_to_step};
 use super::events::ConnectionEvent;
 use super::output::Output;
 use super::record::{CloseReason, CloseSignal, ConnectionRecord, NewConnection};
-use super::registry::{ConnectionCounts, ConnectionPermit, ConnectionRegistry, WorkerConnections};
+use super::registry::{
+    ConnectionCounts, ConnectionPermit, ConnectionRegistry, ReclaimFrom, WorkerConnections,
+};
 use super::timeouts::ClientTimeouts;
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -80,7 +82,7 @@ impl WorkerState {
         self.now_s.get()
     }
 
-    /// Starts a poll of a connection, and notes when it was found ready.
+    /// Starts a poll of a connection, and records when it was found ready.
     pub(super) fn begin_poll(&self) {
         // Tokio updates the busy time whenever it looks for events.
         let busy = self.metrics.worker_total_busy_duration(0);
@@ -107,7 +109,7 @@ impl WorkerState {
         let needed = self.budget.take_largest_failed();
         if needed > 0 {
             // For replies of other nodes, only clients that do not read their replies are closed.
-            self.registry.request_memory(needed, usize::MAX, true);
+            self.registry.request_memory(needed, usize::MAX, ReclaimFrom::StalledReadersFirst);
         }
     }
 
@@ -147,32 +149,31 @@ impl ConnectionSlot {
     }
 
     /// Changes the connection's reservation in the memory budget to `bytes`. If the budget is
-    /// exhausted, other connections are told to release memory: with `writes`, clients that do not
-    /// read their replies, and otherwise the connection that holds most.
+    /// exhausted, other connections are told to release memory.
     ///
     /// Fails if that is this connection, or if this connection was told to release memory itself.
     #[inline]
-    pub(super) fn reserve(&mut self, bytes: usize, writes: bool) -> Result<(), OverBudget> {
+    pub(super) fn reserve(&mut self, bytes: usize, reclaim: ReclaimFrom) -> Result<(), OverBudget> {
         let reserved = self.record.reserved();
         let bytes = round_to_step(bytes);
         if reserved == bytes {
             return Ok(());
         }
-        self.change_reservation(reserved, bytes, writes)
+        self.change_reservation(reserved, bytes, reclaim)
     }
 
     fn change_reservation(
         &mut self,
         reserved: usize,
         bytes: usize,
-        writes: bool,
+        reclaim: ReclaimFrom,
     ) -> Result<(), OverBudget> {
         let budget = &self.worker.budget;
         if let Err(error) = budget.resize(reserved, bytes, 0) {
             if self.record.close_signal() == CloseSignal::ReleaseMemory {
                 return Err(error);
             }
-            let releasing = self.worker.registry.request_memory(error.missing, bytes, writes);
+            let releasing = self.worker.registry.request_memory(error.missing, bytes, reclaim);
             budget.resize(reserved, bytes, releasing)?;
         }
         self.record.set_reserved(bytes);

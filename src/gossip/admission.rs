@@ -37,8 +37,8 @@ impl Admission {
         self.waits_for_seeds_until = until;
     }
 
-    /// Notes that this process knows another node, and so has a cluster from now on.
-    pub(crate) fn note_member(&mut self) {
+    /// Records that this process knows another node, and so has a cluster from now on.
+    pub(crate) fn mark_member_met(&mut self) {
         self.has_met_member = true;
     }
 

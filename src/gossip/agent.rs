@@ -111,7 +111,7 @@ impl Agent {
         self.effects.send(to, &GossipMessage::Time);
     }
 
-    /// Notes that this node has seeds, whose addresses may not be known yet. They get a head start
+    /// Records that this node has seeds, whose addresses may not be known yet. They get a head start
     /// over nodes that knew an earlier process at this address, which may be of another cluster.
     pub(crate) fn expect_seeds(&mut self, now: Duration) {
         self.admission.wait_for_seeds(now + self.config.suspicion);
@@ -194,10 +194,10 @@ impl Agent {
             self.handle_message(from, plain);
             self.settle();
             if self.live() > 0 {
-                self.admission.note_member();
+                self.admission.mark_member_met();
             }
             if self.live() > live_before {
-                self.seeds.note_members(&self.detector);
+                self.seeds.tie_to_members(&self.detector);
             }
         }
     }
@@ -261,7 +261,7 @@ impl Agent {
                 // A sender that has not noticed this node's restart may be its only way to a
                 // member.
                 let outdated = self.detector.handle_packet(data, &mut self.effects);
-                if let Some(sender) = outdated.filter(|_| takes_part) {
+                if takes_part && let Some(sender) = outdated {
                     self.detector.announce(sender, &mut self.effects);
                 }
             }
@@ -291,7 +291,7 @@ impl Agent {
             }
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {
                 let state = self.infos.own_state();
-                self.id_guard.note_in_use(by, from, state, &self.detector, self.effects.now);
+                self.id_guard.handle_id_in_use(by, from, state, &self.detector, self.effects.now);
             }
             GossipMessage::SuspectNotice { .. }
             | GossipMessage::IdInUse { .. }
@@ -432,7 +432,7 @@ impl Agent {
     fn exchange(&mut self) {
         self.effects.plan(self.config.exchange_period, Task::Exchange);
         self.forget_long_down();
-        self.seeds.note_members(&self.detector);
+        self.seeds.tie_to_members(&self.detector);
         self.check_own_generation();
         self.detector.scale(&self.config);
         self.infos.start_comparison(&self.detector, &mut self.effects);
@@ -454,7 +454,7 @@ impl Agent {
     /// belongs to another process with the same id, or to this node before its clock was set back.
     /// The others would ignore this node for ever.
     fn check_own_generation(&mut self) {
-        self.infos.note_generation_with_my_id(self.detector.other_generation_with_my_id());
+        self.infos.raise_generation_with_my_id(self.detector.other_generation_with_my_id());
         if self.infos.other_generation_with_my_id() > self.generation() {
             self.participation.plan_rejoin(Cause::DuplicateName, &mut self.effects);
         }
@@ -522,7 +522,7 @@ impl Agent {
     }
 
     fn put_info(&mut self, info: NodeInfo) {
-        self.claim.note_own_info(&info);
+        self.claim.update_from_own_info(&info);
         let info = self.infos.set_own(NodeInfo { generation: self.generation(), ..info });
         self.detector.attach_info(&info);
     }

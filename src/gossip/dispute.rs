@@ -41,7 +41,7 @@ impl OwnClaim {
         self.claim
     }
 
-    pub(crate) fn note_own_info(&mut self, info: &NodeInfo) {
+    pub(crate) fn update_from_own_info(&mut self, info: &NodeInfo) {
         self.has_served = info.serves_since > 0;
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let mut claim = OwnClaim::new();
         claim.set(MINORITY);
         assert_eq!(order(&claim), Ordering::Less, "it has never served");
-        claim.note_own_info(&NodeInfo { serves_since: 1, ..info(1) });
+        claim.update_from_own_info(&NodeInfo { serves_since: 1, ..info(1) });
         assert_eq!(order(&claim), Ordering::Equal);
         claim.doubt_until(Duration::from_secs(1));
         assert_eq!(order(&claim), Ordering::Less, "it has stalled");

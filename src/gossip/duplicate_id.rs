@@ -57,7 +57,7 @@ impl IdGuard {
 
     /// Handles the message from the address `from` that the process `by` uses this node's id. That
     /// process may say so itself, but only another member can know that it has replaced this one.
-    pub(crate) fn note_in_use(
+    pub(crate) fn handle_id_in_use(
         &mut self,
         by: Identity,
         from: SocketAddr,

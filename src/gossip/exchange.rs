@@ -77,7 +77,7 @@ impl InfoExchange {
     pub(crate) fn has_withdrawn(&self, member: &Identity) -> bool {
         let ledger = self.ledger.lock();
         let info = ledger.infos.find(member.node());
-        info.is_some_and(|it| it.generation == member.generation && it.fitness.is_withdrawn())
+        info.is_some_and(|info| info.generation == member.generation && info.fitness.is_withdrawn())
     }
 
     /// The greatest generation with which another process with this node's id was seen.
@@ -85,7 +85,7 @@ impl InfoExchange {
         self.ledger.lock().infos.other_generation_with_my_id
     }
 
-    pub(crate) fn note_generation_with_my_id(&mut self, generation: u64) {
+    pub(crate) fn raise_generation_with_my_id(&mut self, generation: u64) {
         let greatest = &mut self.ledger.lock().infos.other_generation_with_my_id;
         *greatest = generation.max(*greatest);
     }

@@ -228,9 +228,11 @@ impl Seal {
     /// The answer to a datagram that was refused: a rejection if it belongs to another cluster,
     /// unless too many were sent in this second.
     pub fn reject(&mut self, why: SealRefusal, sealed: &[u8]) -> Option<Rejection> {
+        if !matches!(why, SealRefusal::OtherCluster | SealRefusal::OtherSecret) {
+            return None;
+        }
+        let rejection = Rejection::of(sealed)?;
         let now = Instant::now();
-        let is_stranger = matches!(why, SealRefusal::OtherCluster | SealRefusal::OtherSecret);
-        let rejection = Rejection::of(sealed).filter(|_| is_stranger)?;
         let is_recent = |(_, since): &(u32, Instant)| now.duration_since(*since).as_secs() < 1;
         let (count, since) = self.rejected.filter(is_recent).unwrap_or((0, now));
         self.rejected = Some((count + 1, since));
@@ -389,7 +391,7 @@ mod tests {
         let rejections = (0..2 * REJECTIONS_PER_S).filter_map(|_| {
             other
                 .reject(SealRefusal::OtherSecret, &sealed)
-                .filter(|it| Some(*it) == Rejection::of(&sealed))
+                .filter(|rejection| Some(*rejection) == Rejection::of(&sealed))
         });
         assert_eq!(rejections.count() as u32, REJECTIONS_PER_S);
     }

@@ -22,7 +22,7 @@ impl SeedAddresses {
     }
 
     /// Ties the address of each seed to the member that has it, because it may be reused later.
-    pub(crate) fn note_members(&mut self, detector: &FailureDetector) {
+    pub(crate) fn tie_to_members(&mut self, detector: &FailureDetector) {
         for member in detector.live_members() {
             if let Some(to) = self.0.get_mut(&member.address) {
                 *to = Recipient::any_process_of(member.node());

@@ -68,10 +68,10 @@ async fn ask(server: SocketAddr, service: &str) -> io::Result<Vec<String>> {
     query.questions.push(Question::new(name, kind, class, false));
     let query = query.build_bytes_vec().map_err(invalid)?;
     let mut answer = by_udp(server, &query).await?;
-    let is_cut = |answer: &[u8]| {
+    let is_truncated = |answer: &[u8]| {
         Packet::parse(answer).is_ok_and(|answer| answer.has_flags(PacketFlag::TRUNCATION))
     };
-    if is_cut(&answer) {
+    if is_truncated(&answer) {
         answer = by_tcp(server, &query).await?;
     }
     let answer = Packet::parse(&answer).map_err(invalid)?;
@@ -132,8 +132,14 @@ mod tests {
         answer
     }
 
-    /// A name server at a free port. With `is_cut` its answers by UDP are incomplete.
-    async fn name_server(is_cut: bool) -> SocketAddr {
+    #[derive(Clone, Copy, PartialEq)]
+    enum UdpAnswers {
+        Complete,
+        Truncated,
+    }
+
+    /// A name server at a free port.
+    async fn name_server(udp_answers: UdpAnswers) -> SocketAddr {
         let stream = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = stream.local_addr().unwrap();
         let socket = UdpSocket::bind(address).await.unwrap();
@@ -143,7 +149,7 @@ mod tests {
                 tokio::select! {
                     Ok((length, from)) = socket.recv_from(&mut query) => {
                         let mut answer = answer(&query[..length]);
-                        if is_cut {
+                        if udp_answers == UdpAnswers::Truncated {
                             answer.answers.clear();
                             answer.set_flags(PacketFlag::TRUNCATION);
                         }
@@ -165,8 +171,8 @@ mod tests {
     #[tokio::test]
     async fn a_service_names_hosts_and_ports() {
         let closed = "127.0.0.1:1".parse().unwrap();
-        for is_cut in [false, true] {
-            let addresses = vec![closed, name_server(is_cut).await];
+        for udp_answers in [UdpAnswers::Complete, UdpAnswers::Truncated] {
+            let addresses = vec![closed, name_server(udp_answers).await];
             let servers = NameServers { addresses, domains: vec!["example.com".to_owned()] };
             let hosts = ["a.example.com:7946", "b.example.com:7956"];
             assert_eq!(servers.look_up(SERVICE).await, hosts);

@@ -76,7 +76,7 @@ impl Burst {
 
 /// Whether quinn has handed over as much as it may, and so probably has more.
 pub(crate) fn is_full(transmit: &Transmit<'_>) -> bool {
-    transmit.segment_size.is_some_and(|it| transmit.contents.len() == TRANSMIT_PACKETS_MAX * it)
+    transmit.segment_size.is_some_and(|size| transmit.contents.len() == TRANSMIT_PACKETS_MAX * size)
 }
 
 #[cfg(test)]

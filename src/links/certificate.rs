@@ -196,7 +196,9 @@ impl NodeCertificate {
     /// the authority counts, because links outlive the certificates that they were made with.
     pub(crate) fn trusts_peer_of(&self, connection: &quinn::Connection) -> bool {
         let chain = connection.peer_identity();
-        let chain = chain.as_ref().and_then(|it| it.downcast_ref::<Vec<CertificateDer<'static>>>());
+        let chain = chain
+            .as_ref()
+            .and_then(|identity| identity.downcast_ref::<Vec<CertificateDer<'static>>>());
         chain.and_then(|chain| chain.split_first()).is_some_and(|(own, rest)| {
             let name = ServerName::from(Ipv4Addr::LOCALHOST);
             let verify = |at| self.verifier.verify_server_cert(own, rest, &name, &[], at);

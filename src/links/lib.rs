@@ -36,7 +36,7 @@ pub use transport::{PEER_IDLE_MS, WIDE_WINDOW_BYTES};
 
 use certificate::Proof;
 use purpose::LinkPurpose;
-use registry::{PeerRegistry, Target, Wakeup};
+use registry::{DialledBy, PeerRegistry, Target, Wakeup};
 use ringcached_ring::NodeId;
 use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
 use std::net::{SocketAddr, UdpSocket};
@@ -294,8 +294,9 @@ impl LaneLinks {
             return;
         }
         let target = Target { node, lane, addr };
-        let is_dialled = ours < node || lane == BULK_LANE;
-        if let Some(wakeup) = self.shared.registry.add_peer(target, generation, is_dialled) {
+        let dialled_by =
+            if ours < node || lane == BULK_LANE { DialledBy::ThisNode } else { DialledBy::Peer };
+        if let Some(wakeup) = self.shared.registry.add_peer(target, generation, dialled_by) {
             // Sending fails only if the lane has ended.
             let _ = self.dials.send(Dial { node, lane, wakeup });
         }

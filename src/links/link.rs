@@ -231,7 +231,8 @@ impl Link {
     pub fn send_large(&self, pieces: Vec<Bytes>) -> Result<(), SendRefused> {
         // What these links carry has to stay in order, and no client waits for it.
         if LinkPurpose::of(self.lane) != LinkPurpose::Lane {
-            return self.send(|frame| pieces.iter().for_each(|it| frame.extend_from_slice(it)));
+            return self
+                .send(|frame| pieces.iter().for_each(|piece| frame.extend_from_slice(piece)));
         }
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
         let mut outbox = self.outbox.locked();

@@ -17,6 +17,13 @@ const MOVED: &str = "the node's address has changed";
 /// Wakes the task that dials a node. The `Arc` also identifies the task.
 pub(crate) type Wakeup = Arc<Notify>;
 
+/// Which end of a link opens the connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DialledBy {
+    ThisNode,
+    Peer,
+}
+
 #[derive(Default)]
 pub(crate) struct PeerRegistry(Mutex<Nodes>);
 
@@ -89,7 +96,7 @@ impl PeerRegistry {
         &self,
         target: Target,
         generation: u64,
-        is_dialled: bool,
+        dialled_by: DialledBy,
     ) -> Option<Wakeup> {
         let mut nodes = self.0.locked();
         if nodes.is_closed || !nodes.take_address(target, generation) {
@@ -113,7 +120,7 @@ impl PeerRegistry {
                 dialler.notify_one();
                 None
             }
-            None if is_dialled => {
+            None if dialled_by == DialledBy::ThisNode => {
                 node.dialler = Some(Wakeup::default());
                 node.dialler.clone()
             }
@@ -272,11 +279,14 @@ mod tests {
             addr: SocketAddr::from(([127, 0, 0, 1], port)),
         };
         let is_dialled = |node, wakeup: &Wakeup| registry.target(NodeId(node), 0, wakeup).is_some();
-        let [before, beside, now] =
-            [at(1, 70), at(2, 80), at(3, 70)].map(|one| registry.add_peer(one, 1, true).unwrap());
-        assert!(registry.add_peer(at(4, 70), 0, true).is_none(), "a newer node is there");
+        let [before, beside, now] = [at(1, 70), at(2, 80), at(3, 70)]
+            .map(|one| registry.add_peer(one, 1, DialledBy::ThisNode).unwrap());
+        assert!(
+            registry.add_peer(at(4, 70), 0, DialledBy::ThisNode).is_none(),
+            "a newer node is there"
+        );
         assert!(!is_dialled(1, &before) && is_dialled(2, &beside) && is_dialled(3, &now));
-        let returned = registry.add_peer(at(1, 90), 2, true).unwrap();
+        let returned = registry.add_peer(at(1, 90), 2, DialledBy::ThisNode).unwrap();
         assert!(is_dialled(1, &returned) && is_dialled(3, &now));
     }
 
@@ -286,7 +296,7 @@ mod tests {
         let registry = PeerRegistry::default();
         let node = NodeId(1);
         let target = Target { node, lane: 1, addr: SocketAddr::from(([127, 0, 0, 1], 70)) };
-        let wakeup = registry.add_peer(target, 1, true).unwrap();
+        let wakeup = registry.add_peer(target, 1, DialledBy::ThisNode).unwrap();
         let is_interrupted = || pin!(wakeup.notified()).enable();
         registry.end_older_links(node, 1);
         assert!(!is_interrupted());

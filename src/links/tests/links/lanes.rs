@@ -47,14 +47,14 @@ fn a_small_frame_overtakes_the_large_ones_before_it() {
     wait_for_lanes(&two, &[1]);
     let link = Arc::clone(&one.events.seen().links[0]);
     // The receiver stops at the first frame, so that the others queue up behind it.
-    two.events.set_paused(true);
+    two.events.pause();
     let bodies: Vec<Vec<u8>> = (0..10).map(|number| vec![number; 1 << 20]).collect();
     for body in &bodies {
         let prefix = (body.len() as u32).to_le_bytes().to_vec();
         link.send_large(vec![prefix.into(), body.clone().into()]).unwrap();
     }
     link.send(|frames| append_frame(frames, |frame| frame.push(1))).unwrap();
-    two.events.set_paused(false);
+    two.events.resume();
     two.events.wait_until("frames are missing", |seen| seen.frames.len() == 11);
     let mut frames: Vec<_> = two.events.seen().frames.drain(..).map(|(_, frame)| frame).collect();
     let small = frames.iter().position(|frame| frame.len() == 1).unwrap();

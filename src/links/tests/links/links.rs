@@ -182,7 +182,7 @@ fn a_full_outbox_refuses_and_does_not_grow() {
     let two = small(2).start();
     one.meet(&two);
     let link = one.link(&two);
-    two.events.set_paused(true);
+    two.events.pause();
     let payload = vec![7; 64 << 10];
     let frame = |into: &mut Vec<u8>| append_frame(into, |into| into.extend_from_slice(&payload));
     let mut sent = 0;
@@ -199,7 +199,7 @@ fn a_full_outbox_refuses_and_does_not_grow() {
     }
     assert_eq!(link.send(frame), Err(SendRefused));
     assert!(sent * payload.len() < 16 << 20, "{sent} frames were buffered");
-    two.events.set_paused(false);
+    two.events.resume();
     two.events.wait_until("frames are missing", |seen| seen.frames.len() == sent);
     one.talk_to(&two, b"and on");
 }

@@ -60,8 +60,12 @@ impl EventLog {
     }
 
     /// Pauses or resumes the reading of frames.
-    pub(crate) fn set_paused(&self, is_paused: bool) {
-        self.update(|seen| seen.is_paused = is_paused);
+    pub(crate) fn pause(&self) {
+        self.update(|seen| seen.is_paused = true);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.update(|seen| seen.is_paused = false);
     }
 }
 
