@@ -3,19 +3,21 @@
 use bytes::Bytes;
 use ringcached_ring::RingError;
 use std::sync::Arc;
-use std::{error, fmt, io};
+use std::{fmt, io};
 
 /// Why a request failed.
 ///
 /// A write that fails with [`TimedOut`](Self::TimedOut), [`Disconnected`](Self::Disconnected) or
 /// [`Unconfirmed`](Self::Unconfirmed) may have been executed. Errors can be cloned, because all
 /// requests on a connection share its end.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
     /// No node answered in time.
+    #[error("no node answered in time")]
     TimedOut,
     /// No connection to a node could be opened.
+    #[error("cannot connect to {address}: {cause}")]
     Unreachable {
         /// The address of the last node that was tried.
         address: String,
@@ -23,27 +25,37 @@ pub enum ClientError {
         cause: Arc<io::Error>,
     },
     /// The connection ended before the reply arrived.
+    #[error("the connection ended: {0}")]
     Disconnected(Arc<io::Error>),
     /// The node has no valid certificate, or accepts none of the client's.
+    #[error("TLS: {0}")]
     Tls(Arc<io::Error>),
     /// The node accepts only TLS: see [`ClientBuilder::tls`](crate::ClientBuilder::tls).
+    #[error("the node accepts only TLS")]
     TlsRequired,
     /// A request that is not safe to repeat, such as `increment`, failed with this error after it was
     /// sent. A node may have executed it.
+    #[error("it may have been executed, but {0}")]
     Unconfirmed(Box<ClientError>),
     /// The key is empty or longer than 250 bytes. Nothing was sent.
+    #[error("a key has from 1 to 250 bytes")]
     InvalidKey,
     /// The node answered with an error.
+    #[error("the node refused: {0}")]
     Refused(ErrorReply),
     /// These bytes are not a valid reply to the request.
+    #[error("invalid reply: {}", .0.escape_ascii())]
     InvalidReply(Bytes),
     /// The node sent a reply to no request, or none to a request.
+    #[error("the replies do not match the requests")]
     UnmatchedReply,
     /// The value is not JSON of the expected type, or cannot be written as JSON.
     #[cfg(feature = "json")]
+    #[error("invalid value: {0}")]
     InvalidValue(Arc<serde_json::Error>),
     /// The client cannot work with its options.
-    InvalidOption(ClientOptionError),
+    #[error(transparent)]
+    InvalidOption(#[from] ClientOptionError),
 }
 
 /// An error that a node sent instead of a result.
@@ -73,16 +85,20 @@ pub enum ErrorReplyKind {
 }
 
 /// A mistake in the options of a client.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientOptionError {
     /// No node was given.
+    #[error("no node was given")]
     NoNodes,
     /// The timeout is zero.
+    #[error("the timeout is zero")]
     ZeroTimeout,
     /// The servers cannot share keys, for example because one is listed twice.
+    #[error(transparent)]
     Servers(RingError),
     /// A near cache needs servers that announce changes, and this one does not.
+    #[error("{address} cannot announce changes for a near cache: {reply}")]
     NearCacheUnsupported {
         /// The address of the server.
         address: String,
@@ -148,56 +164,13 @@ impl ErrorReply {
     }
 }
 
-impl From<ClientOptionError> for ClientError {
-    fn from(why: ClientOptionError) -> Self {
-        Self::InvalidOption(why)
-    }
-}
-
-impl fmt::Display for ClientError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TimedOut => f.write_str("no node answered in time"),
-            Self::Unreachable { address, cause } => {
-                write!(f, "cannot connect to {address}: {cause}")
-            }
-            Self::Disconnected(why) => write!(f, "the connection ended: {why}"),
-            Self::Tls(why) => write!(f, "TLS: {why}"),
-            Self::TlsRequired => f.write_str("the node accepts only TLS"),
-            Self::Unconfirmed(why) => write!(f, "it may have been executed, but {why}"),
-            Self::InvalidKey => f.write_str("a key has from 1 to 250 bytes"),
-            Self::Refused(reply) => write!(f, "the node refused: {reply}"),
-            Self::InvalidReply(bytes) => write!(f, "invalid reply: {}", bytes.escape_ascii()),
-            Self::UnmatchedReply => f.write_str("the replies do not match the requests"),
-            #[cfg(feature = "json")]
-            Self::InvalidValue(why) => write!(f, "invalid value: {why}"),
-            Self::InvalidOption(why) => why.fmt(f),
-        }
-    }
-}
-
 impl fmt::Display for ErrorReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Display for ClientOptionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoNodes => f.write_str("no node was given"),
-            Self::ZeroTimeout => f.write_str("the timeout is zero"),
-            Self::Servers(why) => why.fmt(f),
-            Self::NearCacheUnsupported { address, reply } => {
-                write!(f, "{address} cannot announce changes for a near cache: {reply}")
-            }
-        }
-    }
-}
-
 // The messages include their causes, so neither has a `source`.
-impl error::Error for ClientError {}
-impl error::Error for ClientOptionError {}
 
 #[cfg(test)]
 mod tests {

@@ -5,48 +5,61 @@ use super::RingPhase;
 use super::plan::{SlotSource, TransferPlan};
 use ringcached_ring::{Move, NodeId, Ring};
 use std::collections::BTreeMap;
-use std::fmt;
 
 /// A transfer plan without flaws.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedPlan(TransferPlan);
 
 /// A flaw of a transfer plan. A plan with a flaw is not carried out at all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// `r#source` keeps thiserror from taking the sending node for the cause of the error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanFlaw {
     /// The two rings differ in seed or slot count.
+    #[error("the two rings differ in seed or slot count")]
     IncompatibleRings,
     /// The range of slots is empty or ends beyond the ring.
+    #[error("slots {0} to {1} do not exist")]
     InvalidSlots(u32, u32),
     /// The source does not own the slot before the change.
+    #[error("node {1} would send slot {0}, but does not own it")]
     NotAnOwner(u32, NodeId),
     /// The source is down.
+    #[error("node {1} would send slot {0}, but is down")]
     DeadSource(u32, NodeId),
     /// The target does not own the slot after the change.
+    #[error("node {1} would receive slot {0}, but is not a new owner")]
     WrongTarget(u32, NodeId),
     /// The target is down.
+    #[error("node {1} would receive slot {0}, but is down")]
     DeadTarget(u32, NodeId),
     /// The target owns the slot already.
+    #[error("node {1} would receive slot {0}, but already owns it")]
     AlreadyOwner(u32, NodeId),
     /// The plan lists one transfer twice.
+    #[error("node {source} would send slot {slot} to node {target} twice")]
     DuplicateTransfer {
         /// The slot.
         slot: u32,
         /// The source.
-        source: NodeId,
+        r#source: NodeId,
         /// The target.
         target: NodeId,
     },
     /// Two complete sources send the slot to one target.
+    #[error(
+        "node {source} would send slot {slot} to node {target}, but another complete owner \
+         already does"
+    )]
     TwoSources {
         /// The slot.
         slot: u32,
         /// One of the two sources.
-        source: NodeId,
+        r#source: NodeId,
         /// The target.
         target: NodeId,
     },
     /// No complete source sends the slot to a new owner.
+    #[error("no complete owner would send slot {slot} to node {target}")]
     NoSource {
         /// The slot.
         slot: u32,
@@ -54,25 +67,32 @@ pub enum PlanFlaw {
         target: NodeId,
     },
     /// A source that catches up does not send the data that it has.
+    #[error("node {source} would not send its part of slot {slot} to node {target}")]
     Withheld {
         /// The slot.
         slot: u32,
         /// The source.
-        source: NodeId,
+        r#source: NodeId,
         /// The target.
         target: NodeId,
     },
     /// No live node has the slot, and the plan does not list it as lost.
+    #[error("no live node has slot {slot}, but the plan does not list it as lost")]
     UnlistedLoss {
         /// The slot.
         slot: u32,
     },
     /// The plan lists a slot as lost that a live node has, or that no node needs.
+    #[error("the plan lists slot {slot} as lost, but it is not")]
     NotLost {
         /// The slot.
         slot: u32,
     },
     /// Fewer nodes than before have a complete copy of the slot.
+    #[error(
+        "in phase {phase}, slot {slot} would have {copies} complete copies, fewer than \
+         {least}"
+    )]
     FewerCopies {
         /// The slot.
         slot: u32,
@@ -84,59 +104,6 @@ pub enum PlanFlaw {
         least: u32,
     },
 }
-
-impl fmt::Display for PlanFlaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Self::IncompatibleRings => {
-                write!(f, "the two rings differ in seed or slot count")
-            }
-            Self::InvalidSlots(from, to) => write!(f, "slots {from} to {to} do not exist"),
-            Self::NotAnOwner(slot, node) => {
-                write!(f, "node {node} would send slot {slot}, but does not own it")
-            }
-            Self::DeadSource(slot, node) => {
-                write!(f, "node {node} would send slot {slot}, but is down")
-            }
-            Self::WrongTarget(slot, node) => {
-                write!(f, "node {node} would receive slot {slot}, but is not a new owner")
-            }
-            Self::DeadTarget(slot, node) => {
-                write!(f, "node {node} would receive slot {slot}, but is down")
-            }
-            Self::AlreadyOwner(slot, node) => {
-                write!(f, "node {node} would receive slot {slot}, but already owns it")
-            }
-            Self::DuplicateTransfer { slot, source, target } => {
-                write!(f, "node {source} would send slot {slot} to node {target} twice")
-            }
-            Self::TwoSources { slot, source, target } => write!(
-                f,
-                "node {source} would send slot {slot} to node {target}, but another complete owner \
-                 already does"
-            ),
-            Self::NoSource { slot, target } => {
-                write!(f, "no complete owner would send slot {slot} to node {target}")
-            }
-            Self::Withheld { slot, source, target } => {
-                write!(f, "node {source} would not send its part of slot {slot} to node {target}")
-            }
-            Self::UnlistedLoss { slot } => {
-                write!(f, "no live node has slot {slot}, but the plan does not list it as lost")
-            }
-            Self::NotLost { slot } => {
-                write!(f, "the plan lists slot {slot} as lost, but it is not")
-            }
-            Self::FewerCopies { slot, phase, copies, least } => write!(
-                f,
-                "in phase {phase}, slot {slot} would have {copies} complete copies, fewer than \
-                 {least}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for PlanFlaw {}
 
 impl CheckedPlan {
     /// Checks a plan against the two rings.

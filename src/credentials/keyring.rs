@@ -235,61 +235,42 @@ impl std::str::FromStr for Keyring {
 }
 
 /// The reason why a secret was refused.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The secret is empty.
+    #[error("the cluster's secret is empty")]
     Empty,
     /// The secret is shorter than `SECRET_BYTES_MIN`.
+    #[error(
+        "the cluster's secret has fewer than {SECRET_BYTES_MIN} bytes, so it could be \
+         guessed: generate one with `ringcached secret new`"
+    )]
     TooShort,
     /// The secret is longer than `SECRET_BYTES_MAX`.
+    #[error("the cluster's secret has more than {SECRET_BYTES_MAX} bytes")]
     TooLong,
     /// The line with this number has no known name, or that of an earlier line.
+    #[error(
+        "the cluster's secret: line {0}: expected `NAME = VALUE`, with each of the names \
+         seed, secret, next and previous at most once"
+    )]
     WrongLine(usize),
     /// There is no line `secret`, or there are both `next` and `previous`.
+    #[error(
+        "the cluster's secret needs a line `secret = …`, and at most one of `next` and \
+         `previous`"
+    )]
     WrongSecrets,
     /// The file cannot be read.
+    #[error("the cluster's secret: {0}: {1}")]
     Unreadable(PathBuf, io::Error),
     /// Every user of the machine can read the file.
+    #[error("{0}: everyone on this machine can read the cluster's secret: chmod o-r it")]
     Public(PathBuf),
     /// The machine has no random numbers.
+    #[error("this machine has no source of random numbers")]
     NoRandomness,
 }
-
-impl fmt::Display for SecretError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("the cluster's secret is empty"),
-            Self::TooShort => write!(
-                f,
-                "the cluster's secret has fewer than {SECRET_BYTES_MIN} bytes, so it could be \
-                 guessed: generate one with `ringcached secret new`"
-            ),
-            Self::TooLong => {
-                write!(f, "the cluster's secret has more than {SECRET_BYTES_MAX} bytes")
-            }
-            Self::WrongLine(number) => write!(
-                f,
-                "the cluster's secret: line {number}: expected `NAME = VALUE`, with each of the names \
-                 seed, secret, next and previous at most once"
-            ),
-            Self::WrongSecrets => f.write_str(
-                "the cluster's secret needs a line `secret = …`, and at most one of `next` and \
-                 `previous`",
-            ),
-            Self::Unreadable(path, error) => {
-                write!(f, "the cluster's secret: {}: {error}", path.display())
-            }
-            Self::Public(path) => write!(
-                f,
-                "{}: everyone on this machine can read the cluster's secret: chmod o-r it",
-                path.display()
-            ),
-            Self::NoRandomness => f.write_str("this machine has no source of random numbers"),
-        }
-    }
-}
-
-impl std::error::Error for SecretError {}
 
 #[cfg(test)]
 mod tests {

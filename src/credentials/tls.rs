@@ -2,12 +2,12 @@
 //! configuration of this program's own commands.
 
 use crate::secret::SECRETS_FILE_BYTES_MAX;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use std::{error, fmt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -69,9 +69,10 @@ pub enum TlsVersion {
 }
 
 /// The reason why the TLS files cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read or has unexpected content.
+    #[error("{path}: {reason}")]
     File {
         /// The path of the file.
         path: PathBuf,
@@ -79,19 +80,9 @@ pub enum TlsError {
         reason: String,
     },
     /// The files do not match each other.
+    #[error("{0}")]
     Refused(String),
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File { path, reason } => write!(f, "{}: {reason}", path.display()),
-            Self::Refused(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl error::Error for TlsError {}
 
 /// The certificates in use for one client address. They can be replaced at any time: new
 /// connections use the new ones, and existing connections are not affected.

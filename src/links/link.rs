@@ -65,16 +65,9 @@ impl Outbox {
 
 /// The error of a send that was refused: the outbox is full, the link has ended, or the peer would
 /// not accept the message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the outbox is full, the link has ended, or the message is not for this node")]
 pub struct SendRefused;
-
-impl fmt::Display for SendRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the outbox is full, the link has ended, or the message is not for this node")
-    }
-}
-
-impl std::error::Error for SendRefused {}
 
 /// The parameters of a link.
 pub(crate) struct LinkParts {

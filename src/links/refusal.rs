@@ -3,33 +3,40 @@
 use crate::certificate::Proof;
 use quinn::{ConnectionClose, ConnectionError, TransportErrorCode};
 use ringcached_wire::{FrameTooLong, HandshakeError, HandshakeRefusal};
-use std::fmt;
 use tokio_rustls::rustls::AlertDescription;
 
 /// The reason that a node gives for closing connections while it stops.
 pub(crate) const STOPPING: &str = "this node is shutting down";
 
 /// The reason why two nodes could not connect.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkRefusal {
     /// The nodes have different cluster secrets.
+    #[error("the secret differs")]
     Secret,
     /// One node's certificate is not signed by the other node's certificate authority.
+    #[error("the certificate authority differs")]
     Authority,
     /// The certificate of one of the nodes is out of date.
+    #[error("a certificate is out of date")]
     Expired,
     /// The handshake messages do not match, for example in cluster name or version.
+    #[error(transparent)]
     Hello(HandshakeRefusal),
     /// The peer did not send a handshake message of a node.
+    #[error("not a ringcached node")]
     Foreign,
     /// The peer did not complete the handshake in time.
+    #[error("handshake timed out")]
     Silent,
     /// Another node than the expected one answered.
+    #[error("another node answered: {name:?}")]
     OtherNode {
         /// The name of the node that answered.
         name: Box<str>,
     },
     /// The peer is an earlier generation of a node that has restarted.
+    #[error("outdated generation {generation}; the current one is {known}")]
     Outdated {
         /// The peer's generation.
         generation: u64,
@@ -37,40 +44,21 @@ pub enum LinkRefusal {
         known: u64,
     },
     /// The peer dialled although this node has the smaller id, and therefore dials.
+    #[error(
+        "unexpected connection: this node has the lower ID, so it should be the one to \
+         connect"
+    )]
     OursToDial,
     /// The peer dialled a port that serves another kind of link.
+    #[error("wrong port for this kind of link")]
     OtherLane,
     /// The peer refused this node, for the given reason.
+    #[error("refused by the peer: {0}")]
     ByPeer(Box<str>),
     /// The peer does not answer, or the connection broke.
+    #[error("unreachable: {0}")]
     Unreachable(Box<str>),
 }
-
-impl fmt::Display for LinkRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Secret => f.write_str("the secret differs"),
-            Self::Authority => f.write_str("the certificate authority differs"),
-            Self::Expired => f.write_str("a certificate is out of date"),
-            Self::Hello(refusal) => refusal.fmt(f),
-            Self::Foreign => f.write_str("not a ringcached node"),
-            Self::Silent => f.write_str("handshake timed out"),
-            Self::OtherNode { name } => write!(f, "another node answered: {name:?}"),
-            Self::Outdated { generation, known } => {
-                write!(f, "outdated generation {generation}; the current one is {known}")
-            }
-            Self::OursToDial => f.write_str(
-                "unexpected connection: this node has the lower ID, so it should be the one to \
-                 connect",
-            ),
-            Self::OtherLane => f.write_str("wrong port for this kind of link"),
-            Self::ByPeer(why) => write!(f, "refused by the peer: {why}"),
-            Self::Unreachable(why) => write!(f, "unreachable: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for LinkRefusal {}
 
 impl From<HandshakeError> for LinkRefusal {
     fn from(_: HandshakeError) -> Self {

@@ -1,54 +1,41 @@
 //! The reasons for which a namespace is refused.
 
-use std::fmt;
-
 /// Why a namespace was refused. Nothing has changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the names of the fields say it all")]
 pub enum NamespaceError {
     /// This is not a valid name.
+    #[error(
+        "`{}` is not a valid name for a namespace: use up to 32 letters, digits, `-` and `_`",
+        .0.escape_debug()
+    )]
     InvalidName(String),
     /// A setting is unknown, or its value is wrong.
+    #[error("`{}`: {why}", .setting.escape_debug())]
     InvalidSetting { setting: String, why: String },
     /// The settings of a namespace do not go together.
+    #[error("namespace {name} {why}")]
     Inconsistent { name: String, why: &'static str },
     /// Some keys would be in two namespaces.
+    #[error(
+        "the prefixes `{}` of {} and `{}` of {} overlap, but a key can be in only one namespace",
+        .prefixes[0], .names[0], .prefixes[1], .names[1]
+    )]
     Overlap { names: [String; 2], prefixes: [String; 2] },
     /// The minimums exceed what a node can guarantee.
+    #[error(
+        "the namespaces would reserve {:.1} MiB, but a node with {:.0} MiB can guarantee only \
+         {:.1} MiB ({percent_max}%): lower a minimum, or raise -m",
+        mib(*.reserved_bytes),
+        mib(*.memory_bytes),
+        mib(.memory_bytes * .percent_max / 100)
+    )]
     BeyondMemory { reserved_bytes: u64, memory_bytes: u64, percent_max: u64 },
     /// There would be more namespaces than this.
+    #[error("a cluster can have at most {0} namespaces")]
     TooMany(usize),
 }
 
-impl fmt::Display for NamespaceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-        match self {
-            Self::InvalidName(name) => write!(
-                f,
-                "`{}` is not a valid name for a namespace: use up to 32 letters, digits, `-` and `_`",
-                name.escape_debug()
-            ),
-            Self::InvalidSetting { setting, why } => {
-                write!(f, "`{}`: {why}", setting.escape_debug())
-            }
-            Self::Inconsistent { name, why } => write!(f, "namespace {name} {why}"),
-            Self::Overlap { names: [one, other], prefixes: [ones, others] } => write!(
-                f,
-                "the prefixes `{ones}` of {one} and `{others}` of {other} overlap, but a key can be in \
-                 only one namespace"
-            ),
-            &Self::BeyondMemory { reserved_bytes, memory_bytes, percent_max } => write!(
-                f,
-                "the namespaces would reserve {:.1} MiB, but a node with {:.0} MiB can guarantee only \
-                 {:.1} MiB ({percent_max}%): lower a minimum, or raise -m",
-                mib(reserved_bytes),
-                mib(memory_bytes),
-                mib(memory_bytes * percent_max / 100),
-            ),
-            Self::TooMany(max) => write!(f, "a cluster can have at most {max} namespaces"),
-        }
-    }
+fn mib(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
 }
-
-impl std::error::Error for NamespaceError {}

@@ -12,7 +12,7 @@ use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_ring::NODES_MAX;
-use std::{fmt, mem, ptr};
+use std::{mem, ptr};
 
 /// Maximum requests in one message between nodes. The longest multiget line has about as many keys
 /// of maximum length.
@@ -26,27 +26,18 @@ pub(super) const CODEC: Configuration<LittleEndian, Varint, Limit<FRAME_BYTES_MA
     bincode::config::standard().with_limit::<FRAME_BYTES_MAX>();
 
 /// Why bytes are not a valid message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// This version does not write such bytes.
+    #[error("invalid message")]
     Malformed,
     /// A length is above its limit.
+    #[error("a length in the message exceeds its limit")]
     LimitExceeded,
     /// Bytes follow the message.
+    #[error("extra bytes after the message")]
     Trailing,
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Malformed => "invalid message",
-            Self::LimitExceeded => "a length in the message exceeds its limit",
-            Self::Trailing => "extra bytes after the message",
-        })
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 impl Message<'_> {
     /// Appends one whole frame with this message. It does not check the length: the link refuses

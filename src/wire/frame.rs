@@ -1,8 +1,6 @@
 //! Frames: a length of four bytes in little endian, then as many bytes. This module does not know
 //! their content.
 
-use std::fmt;
-
 /// Maximum bytes of one frame between nodes: the largest item that a node can be configured to
 /// accept, and [`FRAME_HEADROOM_BYTES`].
 pub const FRAME_BYTES_MAX: usize = (1 << 30) + FRAME_HEADROOM_BYTES;
@@ -29,21 +27,14 @@ pub fn append_frame(into: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// A frame is longer than allowed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a frame of {bytes} bytes exceeds the limit of {bytes_max}")]
 pub struct FrameTooLong {
     /// The frame's length.
     pub bytes: usize,
     /// The longest allowed length.
     pub bytes_max: usize,
 }
-
-impl fmt::Display for FrameTooLong {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a frame of {} bytes exceeds the limit of {}", self.bytes, self.bytes_max)
-    }
-}
-
-impl std::error::Error for FrameTooLong {}
 
 /// Splits a stream of bytes into frames, however the bytes arrive.
 ///

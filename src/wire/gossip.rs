@@ -281,16 +281,9 @@ impl GossipMessage<'_> {
 }
 
 /// The bytes are not a valid gossip message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid gossip message")]
 pub struct GossipDecodeError;
-
-impl std::fmt::Display for GossipDecodeError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("invalid gossip message")
-    }
-}
-
-impl std::error::Error for GossipDecodeError {}
 
 /// Encodes a part of a SWIM message.
 #[must_use]

@@ -6,7 +6,6 @@ use super::version::Versions;
 use bincode::{BorrowDecode, Encode};
 use ringcached_cluster::{Incompatibility, NODE_NAME_BYTES_MAX};
 use ringcached_ring::{Bound, Layout, NodeId};
-use std::fmt;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum bytes of a cluster name: the length of a DNS label.
@@ -73,9 +72,10 @@ pub struct NodeGeneration {
 }
 
 /// Why two nodes refuse to connect.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeRefusal {
     /// The nodes have no protocol version in common.
+    #[error("no common protocol version: this node speaks {ours}, and node {name:?} {theirs}")]
     Version {
         /// The versions of this node.
         ours: Versions,
@@ -87,6 +87,7 @@ pub enum HandshakeRefusal {
         peer: NodeGeneration,
     },
     /// The nodes belong to different clusters.
+    #[error("the cluster name differs: {ours:?} on this node, {theirs:?} on the other")]
     Cluster {
         /// This node's cluster name.
         ours: Box<str>,
@@ -94,6 +95,7 @@ pub enum HandshakeRefusal {
         theirs: Box<str>,
     },
     /// The rings of the nodes have different numbers of slots.
+    #[error("the slot count differs: 2^{ours} on this node, 2^{theirs} on the other")]
     Slots {
         /// This node's number, as a power of two.
         ours: u8,
@@ -103,11 +105,13 @@ pub enum HandshakeRefusal {
         peer: NodeGeneration,
     },
     /// The ring layouts differ, so the nodes would disagree on owners.
+    #[error("the ring layout differs (hash seed, virtual nodes or bound)")]
     Layout {
         /// The other node.
         peer: NodeGeneration,
     },
     /// The other node has the id of this node.
+    #[error("the node {name:?} has this node's id")]
     OurId {
         /// The other node's name.
         name: Box<str>,
@@ -128,30 +132,6 @@ impl HandshakeRefusal {
         }
     }
 }
-
-impl fmt::Display for HandshakeRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version { ours, theirs, name, .. } => write!(
-                f,
-                "no common protocol version: this node speaks {ours}, and node {name:?} {theirs}"
-            ),
-            Self::Cluster { ours, theirs } => write!(
-                f,
-                "the cluster name differs: {ours:?} on this node, {theirs:?} on the other"
-            ),
-            Self::Slots { ours, theirs, .. } => {
-                write!(f, "the slot count differs: 2^{ours} on this node, 2^{theirs} on the other")
-            }
-            Self::Layout { .. } => {
-                f.write_str("the ring layout differs (hash seed, virtual nodes or bound)")
-            }
-            Self::OurId { name } => write!(f, "the node {name:?} has this node's id"),
-        }
-    }
-}
-
-impl std::error::Error for HandshakeRefusal {}
 
 /// Why bytes are not a valid hello.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use std::path::Path;
 const PURE_CRATES: [(&str, &[&str]); 7] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "itoa", "memchr", "xxhash-rust"]),
-    ("namespace", &[]),
-    ("cluster", &[]),
-    ("wire", &["bincode", "bytes", "foca", "xxhash-rust"]),
+    ("namespace", &["thiserror"]),
+    ("cluster", &["thiserror"]),
+    ("wire", &["bincode", "bytes", "foca", "thiserror", "xxhash-rust"]),
     ("report", &["serde", "utoipa"]),
     ("forecast", &[]),
 ];

@@ -34,7 +34,6 @@ pub use tally::LoadStats;
 
 use super::Distribution;
 use clap::ValueEnum;
-use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -167,11 +166,13 @@ pub enum Scrutiny {
 }
 
 /// Why a run produced no report.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The load contradicts itself, with the reason.
+    #[error("{0}")]
     Invalid(String),
     /// The connection failed.
+    #[error("cannot connect to {server}: {error}")]
     Connect {
         /// The server's address.
         server: Address,
@@ -179,6 +180,7 @@ pub enum LoadError {
         error: io::Error,
     },
     /// The server did not answer in time.
+    #[error("no answer within {timeout:?}, after {answered} answered requests")]
     Silent {
         /// The timeout that passed.
         timeout: Duration,
@@ -186,6 +188,7 @@ pub enum LoadError {
         answered: u64,
     },
     /// The server closed a connection, or the connection broke.
+    #[error("{}", describe_close(*.answered, .error.as_ref()))]
     Closed {
         /// Requests answered before, over all connections.
         answered: u64,
@@ -193,10 +196,13 @@ pub enum LoadError {
         error: Option<io::Error>,
     },
     /// An answer that cannot be parsed, with a description.
+    #[error("malformed reply: {0}")]
     Unreadable(String),
     /// The run is not possible here or now, with the reason.
+    #[error("{0}")]
     Refused(String),
     /// An error of one of several servers.
+    #[error("{server}: {error}")]
     Of {
         /// The server's address.
         server: Address,
@@ -205,27 +211,12 @@ pub enum LoadError {
     },
 }
 
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid(reason) | Self::Refused(reason) => f.write_str(reason),
-            Self::Connect { server, error } => write!(f, "cannot connect to {server}: {error}"),
-            Self::Silent { timeout, answered } => {
-                write!(f, "no answer within {timeout:?}, after {answered} answered requests")
-            }
-            Self::Closed { answered, error: None } => {
-                write!(f, "the server closed a connection, after {answered} answered requests")
-            }
-            Self::Closed { answered, error: Some(error) } => {
-                write!(f, "a connection broke, after {answered} answered requests: {error}")
-            }
-            Self::Of { server, error } => write!(f, "{server}: {error}"),
-            Self::Unreadable(what) => write!(f, "malformed reply: {what}"),
-        }
+fn describe_close(answered: u64, error: Option<&io::Error>) -> String {
+    match error {
+        None => format!("the server closed a connection, after {answered} answered requests"),
+        Some(error) => format!("a connection broke, after {answered} answered requests: {error}"),
     }
 }
-
-impl std::error::Error for LoadError {}
 
 impl LoadPlan {
     /// Refuses loads that contradict themselves.
