@@ -18,17 +18,18 @@ mod support {
     pub(crate) mod wait;
 }
 
+use rand::{RngExt, SeedableRng};
+use rand_distr::Zipf;
+use rand_xoshiro::SplitMix64;
 use ringcached::LocalNode;
 use ringcached_client::{Client, ClientError};
 use ringcached_protocol::item::Key;
-use ringcached_random::Random;
 use ringcached_store::Store;
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::process;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 use support::cluster::Cluster;
@@ -71,8 +72,8 @@ fn cpu_time(cluster: &Cluster) -> Duration {
     cluster.iter().map(node_cpu).sum::<Duration>() + own
 }
 
-fn key(random: &mut Random) -> String {
-    format!("key-{:08}", random.below(KEYS))
+fn key(random: &mut SplitMix64) -> String {
+    format!("key-{:08}", random.random_range(0..KEYS))
 }
 
 /// Reads `batch` keys at a time with the client.
@@ -82,7 +83,7 @@ async fn read_ring_aware(
     seed: u64,
     until: Instant,
 ) -> Result<u64, Failed> {
-    let mut random = Random::new(seed);
+    let mut random = SplitMix64::seed_from_u64(seed);
     let mut reads = 0;
     while Instant::now() < until {
         match batch {
@@ -106,7 +107,7 @@ async fn read_from_any(
 ) -> Result<u64, Failed> {
     let mut stream = TcpStream::connect(node).await?;
     stream.set_nodelay(true)?;
-    let mut random = Random::new(seed);
+    let mut random = SplitMix64::seed_from_u64(seed);
     let mut reads = 0;
     let mut replies = vec![0; batch * REPLY_BYTES];
     while Instant::now() < until {
@@ -165,13 +166,7 @@ async fn count_near_reads() -> Result<(), Failed> {
     let cache = Client::builder().nodes([cluster[0].address().to_string()]).near_cache(near_bytes);
     let cache = cache.connect().await?;
     fill(&cache, 0..COUNT).await?;
-    let mut shares = Vec::with_capacity(COUNT);
-    let mut sum = 0.0;
-    for rank in 1..=COUNT {
-        sum += (rank as f64).powf(-0.99);
-        shares.push(sum);
-    }
-    let shares = Arc::new(shares);
+    let ranks = Zipf::new(COUNT as f64, 0.99).expect("both are positive");
     // The first half fills the cache.
     let mut requests = Vec::new();
     for half in 0..2 {
@@ -179,12 +174,10 @@ async fn count_near_reads() -> Result<(), Failed> {
         let mut tasks = JoinSet::new();
         for task in 0..TASKS {
             let cache = cache.clone();
-            let shares = Arc::clone(&shares);
             tasks.spawn(async move {
-                let mut random = Random::new((half * TASKS + task) as u64);
+                let mut random = SplitMix64::seed_from_u64((half * TASKS + task) as u64);
                 for _ in 0..READS / 2 / TASKS {
-                    let at = random.below(1 << 52) as f64 / (1_u64 << 52) as f64 * sum;
-                    let rank = shares.partition_point(|&share| share < at);
+                    let rank = random.sample(ranks) as usize - 1;
                     // Scatter the popular keys over the key space.
                     let number = rank * 7_919 % COUNT;
                     cache.get(format!("key-{number:08}")).await?.ok_or("a miss")?;
@@ -230,7 +223,7 @@ async fn compare() -> Result<(), Failed> {
 
 /// The mean time of sequential reads, in nanoseconds.
 async fn time_reads(cache: &Client, reads: u32) -> Result<f64, Failed> {
-    let mut random = Random::new(1);
+    let mut random = SplitMix64::seed_from_u64(1);
     let began = Instant::now();
     for _ in 0..reads {
         cache.get(key(&mut random)).await?.ok_or("a miss")?;

@@ -5,7 +5,8 @@ use super::figure::Figure;
 use super::keys::Keys;
 use super::placement::{Algorithm, Parameter, Setup};
 use super::scenario::Scenario;
-use ringcached_random::Random;
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_ring::{Layout, Node, NodeId, ZoneId};
 use std::collections::BTreeMap;
 
@@ -70,11 +71,11 @@ impl Case {
 
     /// The cluster with this number, and the generator that picks its changes. Neither depends on
     /// the algorithm.
-    pub(crate) fn cluster(&self, number: u64) -> (Setup, Random) {
+    pub(crate) fn cluster(&self, number: u64) -> (Setup, SplitMix64) {
         let seed = self.layout.seed.wrapping_add(number);
-        let mut random = Random::new(seed);
+        let mut random = SplitMix64::seed_from_u64(seed);
         let node = |index: usize| Node {
-            id: NodeId(random.word()),
+            id: NodeId(random.next_u64()),
             zone: self.zones[index % self.zones.len()],
             weight: self.weights[index % self.weights.len()],
         };

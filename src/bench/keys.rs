@@ -1,7 +1,8 @@
 //! Keys to look up, stored in one contiguous buffer so that reading the next key costs every
 //! algorithm equally little.
 
-use ringcached_random::Random;
+use rand::{Rng, RngExt, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use std::str::FromStr;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -45,7 +46,7 @@ impl Keys {
     #[must_use]
     pub fn draw(distribution: Distribution, count: usize, seed: u64) -> Self {
         let mut keys = Self::default();
-        let mut random = Random::new(seed);
+        let mut random = SplitMix64::seed_from_u64(seed);
         match distribution {
             Distribution::Uniform => (0..count).for_each(|_| keys.push(&random_key(&mut random))),
             Distribution::Sequential => {
@@ -138,15 +139,15 @@ impl Repetition {
     }
 }
 
-fn random_key(random: &mut Random) -> [u8; 16] {
+fn random_key(random: &mut SplitMix64) -> [u8; 16] {
     let mut key = [0; 16];
-    key[..8].copy_from_slice(&random.word().to_le_bytes());
-    key[8..].copy_from_slice(&random.word().to_le_bytes());
+    key[..8].copy_from_slice(&random.next_u64().to_le_bytes());
+    key[8..].copy_from_slice(&random.next_u64().to_le_bytes());
     key
 }
 
 /// Draws ranks by bisecting the cumulative weights, which is exact for every exponent.
-fn zipf_ranks(exponent: f64, count: usize, random: &mut Random) -> Vec<usize> {
+fn zipf_ranks(exponent: f64, count: usize, random: &mut SplitMix64) -> Vec<usize> {
     let mut total = 0.0;
     let sums: Vec<f64> = (1..=count)
         .map(|rank| {
@@ -155,7 +156,7 @@ fn zipf_ranks(exponent: f64, count: usize, random: &mut Random) -> Vec<usize> {
         })
         .collect();
     let rank = |part: f64| sums.partition_point(|&sum| sum < part * total).min(count - 1);
-    (0..count).map(|_| rank(random.fraction())).collect()
+    (0..count).map(|_| rank(random.random::<f64>())).collect()
 }
 
 #[cfg(test)]

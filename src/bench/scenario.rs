@@ -2,7 +2,8 @@
 
 use super::figure::Figure;
 use super::placement::Setup;
-use ringcached_random::Random;
+use rand::Rng;
+use rand_xoshiro::SplitMix64;
 use ringcached_ring::{Node, NodeId};
 
 /// One change of the nodes.
@@ -30,13 +31,13 @@ impl Scenario {
     }
 
     /// The setup after the change; `None` if no node would be left.
-    pub(super) fn apply(self, setup: &Setup, random: &mut Random) -> Option<Setup> {
+    pub(super) fn apply(self, setup: &Setup, random: &mut SplitMix64) -> Option<Setup> {
         let mut nodes = setup.nodes.clone();
         // The last node is a special case for algorithms that number their nodes, and would make
         // their results a matter of luck.
-        let chosen = random.below(nodes.len().saturating_sub(1).max(1));
+        let chosen = (random.next_u64() % nodes.len().saturating_sub(1).max(1) as u64) as usize;
         match self {
-            Self::Join => nodes.push(Node { id: NodeId(random.word()), ..nodes[0] }),
+            Self::Join => nodes.push(Node { id: NodeId(random.next_u64()), ..nodes[0] }),
             // Filling the gap with the last node is the best that those algorithms can do.
             Self::Leave => drop(nodes.swap_remove(chosen)),
             Self::ZoneLoss => {

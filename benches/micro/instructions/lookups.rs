@@ -1,8 +1,10 @@
 //! Lookups in a ring of a hundred nodes.
 
+
 use crate::callgrind::{case, counted};
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_cluster::ClusterView;
-use ringcached_random::Random;
 use ringcached_replication::SharedView;
 use ringcached_ring::{Batch, Layout, Node, NodeId, Ring};
 use std::hint::black_box;
@@ -14,8 +16,8 @@ pub(crate) fn run() {
     let nodes: Vec<Node> = (0..100).map(|id| Node::new(NodeId(id))).collect();
     let layout = Layout { seed: 7, copies: 3, ..Layout::default() };
     let ring = Ring::new(&layout, &nodes).expect("within the limits");
-    let mut random = Random::new(1);
-    let bytes: Vec<u8> = (0..LOOKUPS * KEY_BYTES).map(|_| random.word() as u8).collect();
+    let mut random = SplitMix64::seed_from_u64(1);
+    let bytes: Vec<u8> = (0..LOOKUPS * KEY_BYTES).map(|_| random.next_u64() as u8).collect();
     let keys: Vec<&[u8]> = bytes.chunks(KEY_BYTES).collect();
     let mut reader = SharedView::new(ClusterView::settled(&ring)).reader();
 

@@ -1,12 +1,14 @@
 //! Requests to a node that is in no cluster. The number in a case's name is the size of its batches.
 
+
 use crate::callgrind::{self, counted};
 use crate::workload::{PREFIXES, START, get, name, prefix, set, settings};
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_cluster::ClusterView;
 use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_frontend::Session;
 use ringcached_node::testing::{NodeHost, NodeParts};
-use ringcached_random::Random;
 use ringcached_replication::SharedView;
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
@@ -64,11 +66,11 @@ fn requests(case: &str, node: NodeParts, depth: usize, write: fn(&[u8]) -> Vec<u
 }
 
 /// Answers requests in batches of 16, after enough others to fill the memory more than once.
-fn requests_when_full(case: &str, node: NodeParts, write: fn(&mut Random) -> Vec<u8>) {
+fn requests_when_full(case: &str, node: NodeParts, write: fn(&mut SplitMix64) -> Vec<u8>) {
     const DEPTH: usize = 16;
     const WARM_UP: usize = 150_000;
     const REQUESTS: usize = 32_000;
-    let mut random = Random::new(1);
+    let mut random = SplitMix64::seed_from_u64(1);
     let mut batch = || [(); DEPTH].map(|()| write(&mut random)).concat();
     let mut session = node.session(0);
     let mut out = Output::default();
@@ -84,20 +86,24 @@ fn requests_when_full(case: &str, node: NodeParts, write: fn(&mut Random) -> Vec
     callgrind::case(case, REQUESTS, || counted(send));
 }
 
-fn write_new_key(random: &mut Random) -> Vec<u8> {
-    set_any_size(&name(random.word() as u32 as usize), random)
+fn write_new_key(random: &mut SplitMix64) -> Vec<u8> {
+    set_any_size(&name(random.next_u64() as u32 as usize), random)
 }
 
 /// Reads or overwrites a key. That leaves records to be promoted and compacted, as well as evicted.
-fn use_skewed_key(random: &mut Random) -> Vec<u8> {
-    let keys = 1 << (10 + random.word() % 11);
-    let key = name((random.word() % keys) as usize);
-    if random.word().is_multiple_of(3) { get(key.as_bytes()) } else { set_any_size(&key, random) }
+fn use_skewed_key(random: &mut SplitMix64) -> Vec<u8> {
+    let keys = 1 << (10 + random.next_u64() % 11);
+    let key = name((random.next_u64() % keys) as usize);
+    if random.next_u64().is_multiple_of(3) {
+        get(key.as_bytes())
+    } else {
+        set_any_size(&key, random)
+    }
 }
 
-fn set_any_size(key: &str, random: &mut Random) -> Vec<u8> {
+fn set_any_size(key: &str, random: &mut SplitMix64) -> Vec<u8> {
     static VALUE: [u8; 2000] = [b'x'; 2000];
-    let len = 100 + random.word() as usize % 1900;
+    let len = 100 + random.next_u64() as usize % 1900;
     [format!("set {key} 0 600 {len}\r\n").as_bytes(), &VALUE[..len], b"\r\n"].concat()
 }
 

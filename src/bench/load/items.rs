@@ -2,7 +2,8 @@
 //! a wrong answer.
 
 use super::Data;
-use ringcached_random::Random;
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 
 /// The keys and values of a run.
 #[derive(Debug)]
@@ -29,8 +30,8 @@ impl Items {
         let min = *data.value_bytes.start();
         let max = *data.value_bytes.end();
         // The seed is fixed, because a later run reads what this run wrote.
-        let mut random = Random::new(0);
-        let pool = (0..PLACES + max).map(|_| b'a' + random.below(26) as u8).collect();
+        let mut random = SplitMix64::seed_from_u64(0);
+        let pool = (0..PLACES + max).map(|_| b'a' + (random.next_u64() % 26) as u8).collect();
         Self {
             zero,
             prefix_bytes: data.prefix.len(),
@@ -82,7 +83,7 @@ impl Items {
 
     /// The value that belongs to the key of this number.
     pub(super) fn value(&self, number: u64) -> &[u8] {
-        let mixed = Random::new(number).word();
+        let mixed = SplitMix64::seed_from_u64(number).next_u64();
         let length = self.value_bytes_min + (mixed % self.lengths) as usize;
         let place = (mixed >> 40) as usize % PLACES;
         &self.pool[place..place + length]

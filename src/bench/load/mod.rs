@@ -24,7 +24,6 @@ mod slots;
 mod tally;
 mod traffic;
 mod worker;
-mod zipf;
 
 pub use address::{Address, AddressError};
 pub use codec::{LOAD_VALUE_BYTES_MAX, LoadProtocol};

@@ -1,10 +1,11 @@
 //! The sequence of requests on a connection.
 
 use super::fleet::KeyShare;
-use super::zipf::Zipf;
 use super::{LoadPlan, Mix};
 use crate::Distribution;
-use ringcached_random::Random;
+use rand::{Rng, RngExt, SeedableRng};
+use rand_distr::Zipf;
+use rand_xoshiro::SplitMix64;
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub(super) enum Kind {
 /// An endless sequence of requests.
 #[derive(Debug)]
 pub(super) struct RequestStream {
-    random: Random,
+    random: SplitMix64,
     reads: f64,
     multiget: usize,
     scan: f64,
@@ -36,7 +37,7 @@ pub(super) struct RequestStream {
 enum Order {
     Uniform { count: u64 },
     Sequential { next: u64, step: u64, count: u64 },
-    Zipf { zipf: Zipf, scramble: Scramble },
+    Zipf { zipf: Zipf<f64>, scramble: Scramble },
 }
 
 impl RequestStream {
@@ -50,13 +51,17 @@ impl RequestStream {
             Distribution::Uniform => Order::Uniform { count },
             Distribution::Sequential => Order::Sequential { next: first, step, count },
             Distribution::Zipf(exponent) => {
-                Order::Zipf { zipf: Zipf::new(exponent, count), scramble: Scramble::new(count) }
+                let zipf = Zipf::new(count as f64, exponent)
+                    .expect("there are keys, and the exponent is not negative");
+                Order::Zipf { zipf, scramble: Scramble::new(count) }
             }
         };
         Self {
             // Hashing the seed makes the sequences of connections independent even if their seeds
             // are close.
-            random: Random::new(Random::new(load.seed ^ ((connection as u64) << 32)).word()),
+            random: SplitMix64::seed_from_u64(
+                SplitMix64::seed_from_u64(load.seed ^ ((connection as u64) << 32)).next_u64(),
+            ),
             reads,
             multiget,
             scan,
@@ -87,12 +92,12 @@ impl RequestStream {
             numbers.push(missed);
             return Kind::Set;
         }
-        if self.scan > 0.0 && self.random.fraction() < self.scan {
+        if self.scan > 0.0 && self.random.random::<f64>() < self.scan {
             numbers.push(self.cold);
             self.cold += self.step;
             return Kind::Get;
         }
-        let is_read = self.reads >= 1.0 || self.random.fraction() < self.reads;
+        let is_read = self.reads >= 1.0 || self.random.random::<f64>() < self.reads;
         let keys = if is_read { self.multiget } else { 1 };
         let Self { order, random, part, .. } = self;
         numbers.extend((0..keys).map(|_| part.number(order.draw(random))));
@@ -113,10 +118,10 @@ impl RequestStream {
 }
 
 impl Order {
-    fn draw(&mut self, random: &mut Random) -> u64 {
+    fn draw(&mut self, random: &mut SplitMix64) -> u64 {
         match self {
-            Self::Uniform { count } => random.below(*count as usize) as u64,
-            Self::Zipf { zipf, scramble } => scramble.number(zipf.draw(random)),
+            Self::Uniform { count } => random.random_range(0..*count),
+            Self::Zipf { zipf, scramble } => scramble.number(random.sample(*zipf) as u64 - 1),
             Self::Sequential { next, step, count } => {
                 let number = *next % *count;
                 *next += *step;

@@ -2,11 +2,12 @@
 
 use super::{START, shape};
 use crate::{AccessKind, ItemMemory, KeyAccess, Simulator};
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_namespace::NamespaceId;
 use ringcached_protocol::item::{
     Delete, Expiry, HashedKey, Key, Op, StoreMode, StoreOp, Timestamp,
 };
-use ringcached_random::Random;
 use ringcached_report::SizingScenario;
 use ringcached_store::{Store, StoreConfig};
 
@@ -39,9 +40,9 @@ const USUAL: ZipfLoad = ZipfLoad {
 };
 
 impl ZipfLoad {
-    fn draw(&self, random: &mut Random) -> u32 {
+    fn draw(&self, random: &mut SplitMix64) -> u32 {
         let power = 1.0 - self.exponent;
-        (1.0 + random.fraction() * (f64::from(self.keys).powf(power) - 1.0)).powf(1.0 / power)
+        (1.0 + random.random::<f64>() * (f64::from(self.keys).powf(power) - 1.0)).powf(1.0 / power)
             as u32
     }
 
@@ -78,7 +79,7 @@ struct StoreTrial {
     simulator: Simulator,
     /// Each worker's list of accesses. The first one has the next turn.
     lists: Vec<Vec<u8>>,
-    random: Random,
+    random: SplitMix64,
     now: Timestamp,
     zeros: Vec<u8>,
 }
@@ -103,7 +104,7 @@ impl StoreTrial {
             reads: 0.0,
             simulator: Simulator::new(shape(1, load.memory_bytes, "")),
             lists: vec![Vec::new(); load.workers],
-            random: Random::new(SEED),
+            random: SplitMix64::seed_from_u64(SEED),
             now: START,
             zeros: vec![0; 1 << 20],
         }
@@ -138,7 +139,7 @@ impl StoreTrial {
         let key = HashedKey::new(SEED, Key::new(&name).unwrap());
         let value = &self.zeros[..(self.load.value_len)(rank)];
         let expiry = Expiry::from_client(self.load.ttl_s, now);
-        let deletes = self.random.fraction() < self.load.deleted_share;
+        let deletes = self.random.random::<f64>() < self.load.deleted_share;
         self.reads += f64::from(!deletes);
         let [kinds, ..] = [0, 1, 2].map(|at| -> &[AccessKind] {
             let store = &self.stores[at];

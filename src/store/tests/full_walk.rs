@@ -1,8 +1,7 @@
 //! Walks over all items while other threads write.
 
 use crate::FullWalk;
-use crate::tests::{SEED, TestCache};
-use ringcached_random::Random;
+use crate::tests::{Random, SEED, TestCache};
 use ringcached_ring::KeyHash;
 use std::collections::BTreeSet;
 
@@ -15,8 +14,8 @@ fn stable_key(number: u32) -> Vec<u8> {
 /// Overwrites some items with changing sizes, so that their neighbours are moved.
 fn churn(cache: &TestCache, random: &mut Random) {
     for _ in 0..50 {
-        let number = random.below(ITEMS as usize);
-        let value = vec![b'c'; 200 + random.below(400)];
+        let number = random.below(ITEMS.into());
+        let value = vec![b'c'; 200 + random.below(400) as usize];
         cache.set(format!("changes-{number}").as_bytes(), &value);
     }
 }

@@ -15,6 +15,8 @@ mod stress;
 mod threads;
 
 use crate::{Store, StoreConfig, WalkPosition};
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, HashedKey, Key, Op, Outcome, StoreMode, Timestamp,
 };
@@ -108,15 +110,15 @@ pub(crate) fn delete() -> Op<'static> {
 }
 
 /// Pseudo-random numbers that are the same in every run.
-pub(crate) struct Random(ringcached_random::Random);
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(ringcached_random::Random::new(seed))
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        self.0.word()
+        self.0.next_u64()
     }
 
     pub(crate) fn below(&mut self, end: u64) -> u64 {

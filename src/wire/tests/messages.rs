@@ -11,6 +11,8 @@ use crate::{
 };
 use bytes::Bytes;
 use proptest::prelude::*;
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, KEY_BYTES_MAX, Key, Op, Outcome,
     RecacheTerms, Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
@@ -509,12 +511,11 @@ fn check_decoding(bytes: &[u8]) {
 }
 
 /// A generator whose whole state is its seed, so that every failure can be repeated.
-struct Mutator(u64);
+struct Mutator(SplitMix64);
 
 impl Mutator {
     fn below(&mut self, limit: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        ((self.0 >> 33) as usize) % limit.max(1)
+        self.0.random_range(0..limit.max(1))
     }
 
     fn mutated(&mut self, corpus: &[Vec<u8>]) -> Vec<u8> {
@@ -526,7 +527,7 @@ impl Mutator {
                 1 => bytes.insert(at, self.below(256) as u8),
                 2 => bytes.splice(at.., corpus[self.below(corpus.len())].clone()).for_each(drop),
                 3 => bytes.splice(at..at, [253, 255, 255, 255, 255]).for_each(drop),
-                _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = self.0 as u8),
+                _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = self.0.random()),
             }
         }
         bytes
@@ -545,7 +546,7 @@ fn fuzzed_messages_are_rejected_or_decoded() {
     let first = number("FUZZ_SEED", 1);
     let mut seed = first;
     while started.elapsed() < time {
-        let bytes = Mutator(seed).mutated(&corpus);
+        let bytes = Mutator(SplitMix64::seed_from_u64(seed)).mutated(&corpus);
         let outcome = std::panic::catch_unwind(|| check_decoding(&bytes));
         assert!(outcome.is_ok(), "FUZZ_SEED={seed}: {}", bytes.escape_ascii());
         seed += 1;

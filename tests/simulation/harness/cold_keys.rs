@@ -3,10 +3,10 @@
 //! On a busy key the next write soon covers up an old value. Here it stays until a read finds it.
 
 use crate::harness::faults::Fault;
+use crate::harness::random::Random;
 use crate::harness::requests::Request;
 use crate::harness::workload::{Workload, draw_short_ttl};
 use ringcached_history::{Command, Form};
-use ringcached_random::Random;
 
 /// The keys are created in this many rounds. Filler is written in between, so that the oldest keys
 /// are evicted from some owners or from all when the run starts.

@@ -1,9 +1,9 @@
 //! Draws the requests of clients from the seed.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::random::Random;
 use crate::harness::requests::Request;
 use ringcached_history::{Command, Form};
-use ringcached_random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Keys that all clients write.

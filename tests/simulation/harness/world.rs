@@ -1,24 +1,23 @@
 //! The nodes, the packets and frames between them, and the clock.
 
+
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::Kind;
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::namespaces::options_for;
+use crate::harness::random::Random;
 use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
 use crate::scenarios::transfer_plan::corrupt_plan;
-use ringcached_cluster::{
-    BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
-};
+use ringcached_cluster::{BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds};
 use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
 use ringcached_frontend::Session;
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
-use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
 use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
+use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
 use ringcached_protocol::item::{Timestamp, Version};
-use ringcached_random::Random;
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};

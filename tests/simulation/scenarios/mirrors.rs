@@ -4,6 +4,7 @@ use crate::FIVE_HOT_KEYS;
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::conditions::Conditions;
 use crate::harness::filler::Filler;
+use crate::harness::random::Random;
 use crate::harness::run::{Plan, advance, ask, run_in, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::{owners, sum_counter};
@@ -13,7 +14,6 @@ use ringcached_node::WriteAck;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
-use ringcached_random::Random;
 use ringcached_wire::{FRAME_PREFIX_BYTES, Message, ReplicaItem, Replicate};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

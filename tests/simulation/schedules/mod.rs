@@ -12,10 +12,12 @@ mod ledger;
 mod outages;
 mod player;
 mod schedule;
+#[path = "../../../src/cluster/epochs/tests/shrink.rs"]
+mod shrink;
 
 use player::play;
-use ringcached_random::shrink;
 use schedule::Schedule;
+use shrink::shrink;
 
 #[test]
 #[ignore = "full suite"]

@@ -1,8 +1,8 @@
 //! A cluster and the faults that it goes through, as plain data.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::random::Random;
 use crate::harness::run::Plan;
-use ringcached_random::Random;
 
 #[derive(Clone, Debug)]
 pub(super) struct Schedule {

@@ -1,15 +1,18 @@
 //! Pseudo-random draws, equal in every run with the same seed.
 
-pub(crate) struct Random(ringcached_random::Random);
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
+
+pub(crate) struct Random(SplitMix64);
 
 impl Random {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(ringcached_random::Random::new(seed))
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     /// A number below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0.below(end)
+        (self.0.next_u64() % end as u64) as usize
     }
 
     /// True once in `times` draws.
@@ -22,6 +25,6 @@ impl Random {
     }
 
     pub(crate) fn bytes(&mut self, len: usize) -> Vec<u8> {
-        (0..len).map(|_| self.0.word() as u8).collect()
+        (0..len).map(|_| self.0.next_u64() as u8).collect()
     }
 }

@@ -21,6 +21,8 @@ mod support {
 use bytes::Bytes;
 use fred::prelude::{Builder, ClientLike, Config, KeysInterface, ServerConfig};
 use futures_util::future::try_join_all;
+use rand::{RngExt, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_client::Client;
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -145,13 +147,10 @@ async fn measure(servers: &[u32], reader: &Reader, batch: u64) -> Result<f64, Fa
     for task in 0..TASKS {
         let reader = reader.clone();
         tasks.spawn(async move {
-            let mut state = task + 1;
+            let mut random = SplitMix64::seed_from_u64(task);
             let mut reads = 0;
             while Instant::now() < until {
-                let keys = (0..batch).map(|_| {
-                    state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                    format!("key-{:08}", (state >> 33) % KEYS)
-                });
+                let keys = (0..batch).map(|_| format!("key-{:08}", random.random_range(0..KEYS)));
                 let keys: BTreeSet<_> = keys.collect();
                 let count = keys.len();
                 if reader.read(keys.into_iter().collect()).await? != count {

@@ -6,3 +6,4 @@ mod costs;
 mod model;
 mod room;
 mod search;
+mod shrink;

@@ -1,8 +1,10 @@
 //! Looks for a sequence of steps that breaks an invariant.
 
 use super::model::{ALL, Flaw, Model, Set, Step};
+use super::shrink::shrink;
 use crate::epochs::RETENTION;
-use ringcached_random::{Random, shrink};
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use std::time::Duration;
 
 const KINDS: usize = 26;
@@ -10,10 +12,10 @@ const KINDS: usize = 26;
 /// The kinds from here on make nodes serve apart, which switches the first invariant off.
 const FIRST_SPLIT: usize = 21;
 
-fn draw(kind: usize, nodes: usize, random: &mut Random) -> Vec<Step> {
-    let key = random.below(3) % 2;
-    let journaled = [0, 1, ALL, ALL][random.below(4)];
-    let some = Step::Exchange(random.below(5 * nodes));
+fn draw(kind: usize, nodes: usize, random: &mut SplitMix64) -> Vec<Step> {
+    let key = below(random, 3) % 2;
+    let journaled = [0, 1, ALL, ALL][below(random, 4)];
+    let some = Step::Exchange(below(random, 5 * nodes));
     let quiet = Step::Exchange(1000);
     match kind {
         0 => vec![Step::Start],
@@ -37,9 +39,9 @@ fn draw(kind: usize, nodes: usize, random: &mut Random) -> Vec<Step> {
         18 => vec![Step::Wait(Duration::from_secs(3))],
         19 => vec![Step::Stall, Step::Settle(journaled)],
         20 => vec![Step::Heal],
-        21 => vec![Step::Heal, Step::Isolate(random.below(1 << nodes) as Set)],
+        21 => vec![Step::Heal, Step::Isolate(below(random, 1 << nodes) as Set)],
         22 => vec![Step::Isolate(0), Step::Settle(journaled)],
-        23 => vec![Step::CutOneWay(random.below(nodes))],
+        23 => vec![Step::CutOneWay(below(random, nodes))],
         24 => vec![Step::Wait(RETENTION)],
         _ => vec![Step::RestoreSnapshot, Step::Start],
     }
@@ -47,24 +49,29 @@ fn draw(kind: usize, nodes: usize, random: &mut Random) -> Vec<Step> {
 
 /// Takes a walk, and returns a short form of it if it breaks an invariant.
 fn counterexample(seed: u64, flaw: Flaw) -> Option<String> {
-    let random = &mut Random::new(seed);
-    let nodes = 2 + random.below(3);
+    let random = &mut SplitMix64::seed_from_u64(seed);
+    let nodes = 2 + below(random, 3);
     // Each walk has its own mix of steps, because most bugs need some kinds to be absent.
     let mut menu = vec![0, 1];
-    for kind in 0..[FIRST_SPLIT, KINDS][random.below(2)] {
-        menu.extend(vec![kind; random.below(2) * (1 + random.below(4))]);
+    for kind in 0..[FIRST_SPLIT, KINDS][below(random, 2)] {
+        menu.extend(vec![kind; below(random, 2) * (1 + below(random, 4))]);
     }
     let mut steps = Vec::new();
-    for _ in 0..5 + random.below(40) {
-        let at = random.below(nodes);
+    for _ in 0..5 + below(random, 40) {
+        let at = below(random, nodes);
         steps.extend(
-            draw(menu[random.below(menu.len())], nodes, random).into_iter().map(|step| (at, step)),
+            draw(menu[below(random, menu.len())], nodes, random).into_iter().map(|step| (at, step)),
         );
     }
     let run = |steps: &[_]| Model::new(nodes, flaw).run(steps);
     let broken = run(&steps)?;
     let steps = shrink(steps, |steps| run(steps) == Some(broken));
     Some(format!("walk {seed}: {broken}, with {nodes} nodes and {steps:?}"))
+}
+
+/// A number less than `end`. Unlike `random_range`, it keeps the walks the same when rand changes.
+fn below(random: &mut SplitMix64, end: usize) -> usize {
+    (random.next_u64() % end as u64) as usize
 }
 
 fn walks(default: u64) -> u64 {
