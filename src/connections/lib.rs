@@ -14,16 +14,14 @@ mod listen;
 mod output;
 mod record;
 mod registry;
-mod timeouts;
-
 mod stop;
 mod stream;
+mod timeouts;
 mod worker;
 mod worker_state;
 
 pub use accept::{ACCEPT_PAUSE_MS, OverLimit};
-pub use budget::BUDGET_STEP_BYTES;
-pub use budget::{Budget, Reserved};
+pub use budget::{BUDGET_STEP_BYTES, Budget, Credit, Reserved};
 pub use clients::{Clients, ClientsConfig, ServerHandle};
 pub use connection::{INPUT_KEPT_BYTES_MAX, LINGERING_CLOSE_BYTES_MAX};
 pub use events::ConnectionEvent;

@@ -1,7 +1,8 @@
 //! The registry of client connections, with their counters.
 //!
 //! The lock of a worker's list is taken when a connection opens or closes, once a second by the
-//! worker, and for each listing.
+//! worker, for each listing, and to find memory when the budget is exhausted. The lock of the accept
+//! pauses is taken only by the accepting thread and for statistics.
 
 use super::events::{ConnectionEvent, EventListener};
 use super::record::{CloseSignal, ConnectionRecord};

@@ -1,6 +1,6 @@
 //! A worker: one thread, its connections, and the buffers that they share.
 //!
-//! Workers share nothing on the path of a request.
+//! Serving a request takes no lock in this crate unless the memory budget is exhausted.
 
 use super::HandlerFactory;
 use super::accept::Accepted;
@@ -55,7 +55,7 @@ pub(super) fn work(config: WorkerConfig, factory: impl HandlerFactory) -> io::Re
 }
 
 async fn serve(mut config: WorkerConfig, mut factory: impl HandlerFactory) {
-    let worker = Rc::new(WorkerState::new(config.index, config.registry, config.budget));
+    let worker = Rc::new(WorkerState::new(config.index, config.registry, &config.budget));
     let side_task = spawn_local(factory.background_task());
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -63,7 +63,10 @@ async fn serve(mut config: WorkerConfig, mut factory: impl HandlerFactory) {
         tokio::select! {
             stop = config.stop.stopped() => break stop,
             Some(accepted) = config.accepted.recv() => open(&worker, accepted, &mut factory),
-            _ = tick.tick() => worker.close_overdue(&config.timeouts),
+            _ = tick.tick() => {
+                worker.close_overdue(&config.timeouts);
+                worker.return_idle_credit();
+            }
         }
     };
     if stop == Stop::Graceful {

@@ -1,6 +1,6 @@
 //! The state that all connections of a worker share, and the slot of each.
 
-use super::budget::{Budget, OverBudget, round_to_step};
+use super::budget::{Budget, Credit, OverBudget, round_to_step};
 use super::events::ConnectionEvent;
 use super::output::Output;
 use super::record::{CloseReason, CloseSignal, ConnectionRecord, NewConnection};
@@ -29,7 +29,7 @@ const TICKS_APART_S: u32 = 2;
 pub(super) struct WorkerState {
     pub(super) input: RefCell<Box<[u8]>>,
     pub(super) output: RefCell<Output>,
-    budget: Arc<Budget>,
+    credit: Credit,
     registry: Arc<ConnectionRegistry>,
     index: usize,
     /// The time of the last tick. A clock read for each request would cost too much.
@@ -54,12 +54,12 @@ impl WorkerState {
     pub(super) fn new(
         index: usize,
         registry: Arc<ConnectionRegistry>,
-        budget: Arc<Budget>,
+        budget: &Arc<Budget>,
     ) -> Self {
         Self {
             input: RefCell::new(vec![0; INPUT_BYTES].into()),
             output: RefCell::default(),
-            budget,
+            credit: Credit::new(budget),
             now_s: Cell::new(registry.clock_s()),
             registry,
             index,
@@ -106,11 +106,15 @@ impl WorkerState {
                 record.send_signal(CloseSignal::Abort);
             }
         }
-        let needed = self.budget.take_largest_failed();
+        let needed = self.credit.budget().take_largest_failed();
         if needed > 0 {
             // For replies of other nodes, only clients that do not read their replies are closed.
             self.registry.request_memory(needed, usize::MAX, ReclaimFrom::StalledReadersFirst);
         }
+    }
+
+    pub(super) fn return_idle_credit(&self) {
+        self.credit.return_idle();
     }
 
     /// Tells all connections to close, and waits until they have.
@@ -168,13 +172,13 @@ impl ConnectionSlot {
         bytes: usize,
         reclaim: ReclaimFrom,
     ) -> Result<(), OverBudget> {
-        let budget = &self.worker.budget;
-        if let Err(error) = budget.resize(reserved, bytes, 0) {
+        let credit = &self.worker.credit;
+        if let Err(error) = credit.resize(reserved, bytes, 0) {
             if self.record.close_signal() == CloseSignal::ReleaseMemory {
                 return Err(error);
             }
             let releasing = self.worker.registry.request_memory(error.missing, bytes, reclaim);
-            budget.resize(reserved, bytes, releasing)?;
+            credit.resize(reserved, bytes, releasing)?;
         }
         self.record.set_reserved(bytes);
         Ok(())
@@ -193,7 +197,7 @@ impl Drop for ConnectionSlot {
         list.remove(&self.record);
         // The memory is released while the list is locked, before another thread looks for
         // connections to close.
-        self.worker.budget.give_back(self.record.reserved());
+        self.worker.credit.give_back(self.record.reserved());
         if list.is_empty() {
             self.worker.empty.notify_one();
         }
@@ -210,7 +214,7 @@ mod tests {
     /// A client's next request must not seem to have waited while its last one was answered.
     #[tokio::test]
     async fn connections_found_later_have_waited_for_less_time() {
-        let worker = WorkerState::new(0, ConnectionRegistry::new(1), Budget::new(0));
+        let worker = WorkerState::new(0, ConnectionRegistry::new(1), &Budget::new(0));
         let found_ready = || {
             worker.begin_poll();
             worker.ready_since.take().unwrap()
