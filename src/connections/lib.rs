@@ -2,6 +2,10 @@
 //!
 //! [`Clients`] accepts client connections and serves them on worker threads. Each connection gets a
 //! [`ConnectionHandler`], which understands the protocol.
+//!
+//! This crate owns the listening sockets, the worker threads, the buffers and timeouts of each
+//! connection, and the memory [`Budget`] that they share. It must not know about keys, commands or
+//! other nodes.
 
 mod accept;
 mod budget;

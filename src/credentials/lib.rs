@@ -1,4 +1,12 @@
-//! The cluster's [`Keyring`] and the [`Tls`] certificates, which say who may take part.
+//! The secrets and certificates that say who may take part in a cluster.
+//!
+//! This crate owns the cluster's [`Keyring`] and its rotation, the keys that are derived from each
+//! [`Secret`], and the [`Tls`] certificates of the client and admin ports. It reads them from files
+//! and checks them.
+//!
+//! It opens no socket, and must not know what the keys protect: gossip, links and client
+//! connections depend on it, never the other way round. Users and their permissions are not here
+//! either.
 
 mod keyring;
 mod secret;

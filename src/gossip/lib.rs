@@ -3,6 +3,10 @@
 //! [`Agent`] is a state machine without sockets and without a clock. [`Gossip`] runs it on a UDP
 //! socket of its own, with datagrams that [`Seal`] encrypts. Changes are reported as
 //! [`MemberEvent`]s, from which [`Members`](ringcached_cluster::Members) builds the member list.
+//!
+//! This crate owns the gossip socket, the lookup of seeds, the failure detector and the latest node
+//! info of each member. It reports who is there, and must not know what follows from that: which
+//! node owns a key, when the ring changes, or which links exist.
 
 mod admission;
 mod agent;

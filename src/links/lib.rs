@@ -6,8 +6,11 @@
 //! that purpose alone.
 //!
 //! The caller tells [`LaneLinks`] which nodes exist ([`LaneLinks::add_peer`]). A [`Link`] is kept
-//! to each of them, and a [`PeerHandler`] receives the frames. The content of frames is not known
-//! here.
+//! to each of them, and a [`PeerHandler`] receives the frames.
+//!
+//! This crate owns the sockets, the handshake, the queue of unsent frames on each link, and the
+//! [`ProcessWatch`] that notices when a peer's process ends. It must not know what a frame means, or
+//! anything about keys, calls and the store.
 //!
 //! Membership is not decided here either: a link is made to every node that proves to know the
 //! cluster's secret. The handler decides whether to answer.
