@@ -175,45 +175,15 @@ impl AsMut<Vec<u8>> for Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringcached_protocol::item::{
-        Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
-    };
-    use ringcached_ring::{Layout, Node, NodeId, Ring};
-    use ringcached_store::{Store, StoreConfig};
-
-    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 
     /// `a`, a large value, `bc`, two large values and `d`, with the same content as plain bytes.
     fn mixed() -> (Output, Vec<u8>) {
-        let config = StoreConfig {
-            memory: 64 << 20,
-            item_bytes_max: 1 << 20,
-            slot_bits: 8,
-            node: 0,
-            evicts: true,
-            seed: 0,
-        };
-        let store = Store::new(&config, NOW);
         let mut out = Output::default();
-        let ring = Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap();
-        let hash = ring.hash(b"k");
-        let key = Key::new(b"k").unwrap();
         let value: Vec<u8> = (0..200_000_u32).map(|index| (index % 251) as u8).collect();
-        let write = Op::Store(Write {
-            mode: StoreMode::Set,
-            flags: 0,
-            expiry: Expiry::Never,
-            value: &value,
-            compare: None,
-            cas: None,
-            invalidate: false,
-            vivify: None,
-        });
-        store.apply(HashedKey { key, hash }, NOW, &write, |_, _| ());
         for part in ["a", "bc", "", "d"] {
             out.bytes().extend(part.as_bytes());
             if part != "d" {
-                store.get(HashedKey { key, hash }, NOW, |found| out.value(found)).unwrap();
+                out.large_value(value.clone().into());
             }
         }
         let text = [b"a", &value[..], b"bc", &value, &value, b"d"].concat();

@@ -6,7 +6,7 @@
 //! | `fill N` | N times `x` |
 //! | `body N`, a line end, N bytes | `got N SUM`, where SUM is the sum of all bytes |
 //! | `wait N`, a line end, N bytes | as for `body`, but the bytes are taken from the stream |
-//! | `value` | a large value that is shared with a store |
+//! | `value` | a large value that is sent without a copy |
 //! | `hold` | nothing: the worker is held until the test opens the gate |
 //! | `later` | `later` once the test opens the gate; until then no input of the client is read |
 //! | `stand` | nothing: the worker is held before it answers the next `body` |
@@ -15,12 +15,8 @@
 //! | `quit` | the end of the connection |
 
 use crate::wait_until;
+use bytes::Bytes;
 use ringcached_connections::{ConnectionHandler, Next, Output, Progress};
-use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
-};
-use ringcached_ring::{KeyHash, Layout, Node, NodeId, Ring};
-use ringcached_store::{Store, StoreConfig};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
@@ -75,40 +71,13 @@ impl Gate {
 /// With more output than this, the handler writes it before it answers further requests.
 const OUTPUT_HIGH: usize = 128 << 10;
 
-const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
-
-/// A large value in a store.
+/// A large value that all connections share.
 #[derive(Debug)]
-pub(crate) struct Value {
-    store: Store,
-    hash: KeyHash,
-}
+pub(crate) struct Value(Bytes);
 
 impl Value {
     pub(crate) fn new() -> Arc<Self> {
-        let config = StoreConfig {
-            memory: 64 << 20,
-            item_bytes_max: 2 << 20,
-            slot_bits: 8,
-            node: 0,
-            evicts: true,
-            seed: 0,
-        };
-        let ring = Ring::new(&Layout::default(), &[Node::new(NodeId(1))]).unwrap();
-        let store = Store::new(&config, NOW);
-        let hash = ring.hash(b"key");
-        let write = Op::Store(Write {
-            mode: StoreMode::Set,
-            flags: 0,
-            expiry: Expiry::Never,
-            value: &Self::bytes(),
-            compare: None,
-            cas: None,
-            invalidate: false,
-            vivify: None,
-        });
-        store.apply(HashedKey { hash, key: Key::new(b"key").unwrap() }, NOW, &write, |_, _| ());
-        Arc::new(Self { store, hash })
+        Arc::new(Self(Self::bytes().into()))
     }
 
     /// The content of the value.
@@ -144,13 +113,7 @@ impl Echo {
                 answer_sum(rest.get(..wanted)?, out);
                 return Some((wanted, Next::Read));
             }
-            "value" => {
-                let key = Key::new(b"key").unwrap();
-                self.value
-                    .store
-                    .get(HashedKey { hash: self.value.hash, key }, NOW, |found| out.value(found))
-                    .unwrap();
-            }
+            "value" => out.large_value(self.value.0.clone()),
             "hold" => self.gate.hold(),
             "stand" => self.hold_next_body = true,
             "later" => {
