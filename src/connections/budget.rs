@@ -93,16 +93,6 @@ impl Budget {
         self.bytes.saturating_sub(self.used())
     }
 
-    /// Calls [`Credit::reserve`] on this thread's credit.
-    pub fn reserve(self: &Arc<Self>, bytes: usize, keep_free: usize) -> Option<Reserved> {
-        Credit::new(self).reserve(bytes, keep_free)
-    }
-
-    /// Calls [`Credit::reserve_unchecked`] on this thread's credit.
-    pub fn reserve_unchecked(self: &Arc<Self>, bytes: usize) -> Reserved {
-        Credit::new(self).reserve_unchecked(bytes)
-    }
-
     /// The largest reservation for a reply of another node that failed since the last call, or zero
     /// if none failed.
     pub(super) fn take_largest_failed(&self) -> usize {
