@@ -4,8 +4,8 @@
 //! [`ConnectionHandler`], which understands the protocol.
 //!
 //! This crate owns the listening sockets, the worker threads, the buffers and timeouts of each
-//! connection, and the memory [`Budget`] that they share. It must not know about keys, commands or
-//! other nodes.
+//! connection, and the memory [`Budget`] that they share. It must not know about keys, commands, the
+//! store or other nodes.
 
 mod accept;
 mod budget;

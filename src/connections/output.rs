@@ -2,7 +2,6 @@
 //! the message that another node has sent them in.
 
 use bytes::Bytes;
-use ringcached_store::StoredItem;
 use std::collections::VecDeque;
 use std::iter;
 use std::ops::Range;
@@ -27,18 +26,9 @@ pub struct Output {
 
 impl Output {
     /// The buffer for everything except large values.
+    #[inline]
     pub fn bytes(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
-    }
-
-    /// Appends a value.
-    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
-    #[inline(always)]
-    pub fn value(&mut self, item: &StoredItem<'_>) {
-        match item.large_value() {
-            Some(value) => self.large_value(Bytes::from_owner(value)),
-            None => item.append_value(&mut self.bytes),
-        }
     }
 
     /// Appends a large value without copying it.
