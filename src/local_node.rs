@@ -181,8 +181,10 @@ impl LocalNodeBuilder {
             && self.secret.is_none()
             && self.config.settings.min_nodes_for_writes <= 1;
         let keyring = self.secret.map_or_else(|| Ok(Keyring::of_machine()), |text| text.0.parse());
-        let node =
-            self.name.as_deref().map_or(self.config.node, |it| Node::new(NodeId::from_name(it)));
+        let node = self
+            .name
+            .as_deref()
+            .map_or(self.config.node, |name| Node::new(NodeId::from_name(name)));
         let cluster = ClusterConfig {
             name: self.cluster,
             keyring: keyring.map_err(|_| NodeOptionError::InvalidSecret)?,

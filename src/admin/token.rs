@@ -62,8 +62,9 @@ impl AdminTokens {
     /// What a request is allowed that `presents` one of the tokens that a node accepts.
     pub(super) fn scope_of(&self, presents: impl Fn(&Token) -> bool) -> Option<TokenScope> {
         let secrets = self.keyring.secrets();
-        let is_given =
-            |&scope: &TokenScope| secrets.accepted().any(|it| presents(&self.derive(it, scope)));
+        let is_given = |&scope: &TokenScope| {
+            secrets.accepted().any(|secret| presents(&self.derive(secret, scope)))
+        };
         [TokenScope::Full, TokenScope::ReadOnly].into_iter().find(is_given)
     }
 
@@ -157,8 +158,8 @@ mod tests {
         let rotating = keyring(&format!("secret = {new}\nprevious = {old}"));
         let tokens = AdminTokens::of_keyring(&rotating);
         let scopes = |wanted| {
-            [old, new].map(|it| {
-                scope(&tokens, AdminTokens::of_keyring(&keyring(it)).token(wanted).text())
+            [old, new].map(|secret| {
+                scope(&tokens, AdminTokens::of_keyring(&keyring(secret)).token(wanted).text())
             })
         };
         let all = [TokenScope::ReadOnly, TokenScope::Full];

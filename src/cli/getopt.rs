@@ -60,7 +60,7 @@ impl CommandLine {
     pub(crate) fn asks_for_summary(&self) -> bool {
         let mut words = self.arguments.iter().skip(1);
         let has_subcommand =
-            words.clone().next().is_some_and(|it| !it.as_bytes().starts_with(b"-"));
+            words.clone().next().is_some_and(|word| !word.as_bytes().starts_with(b"-"));
         !has_subcommand && words.any(|word| word == "-h")
     }
 
@@ -229,7 +229,7 @@ pub(crate) fn atoi(text: &str) -> Option<LenientValue> {
 
 fn leading_number(text: &str, radix: u32) -> Option<LenientValue> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let rest = unsigned.trim_start_matches(|it: char| it.is_digit(radix));
+    let rest = unsigned.trim_start_matches(|character: char| character.is_digit(radix));
     let number = text[..text.len() - rest.len()].trim_start_matches('+');
     let has_digits = rest.len() < unsigned.len();
     has_digits.then(|| LenientValue { value: number.to_owned(), is_exact: rest.is_empty() })

@@ -249,7 +249,8 @@ impl RequestQueue {
 
     /// Refuses the start of a reply that is too long for its request.
     fn check_incomplete(&self, input: &[u8]) -> Result<(), ClientError> {
-        let bytes_max = || self.state.locked().waiting.front().map_or(0, |it| it.reply_bytes_max);
+        let bytes_max =
+            || self.state.locked().waiting.front().map_or(0, |request| request.reply_bytes_max);
         if input.len() > READ_BYTES && input.len() > bytes_max() {
             return Err(invalid(&input[..100]));
         }

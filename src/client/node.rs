@@ -160,7 +160,8 @@ impl ServerNode {
         let connection = PipelinedConnection::start(stream, self.options.timeout, near.clone());
         if let Some(near) = near {
             let replies = connection.request(1, |out| out.extend_from_slice(b"watch changes\r\n"));
-            if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|it| it.status) {
+            if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|reply| reply.status)
+            {
                 return Err(ClientError::refused(why));
             }
             // Changes of what was read before were not announced to this client.

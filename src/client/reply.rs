@@ -86,7 +86,8 @@ impl MetaReply {
         let mut words = line.split(|&byte| byte == b' ').filter(|word| !word.is_empty());
         let status = match words.next() {
             Some(b"VA") => {
-                let length = words.next().and_then(number).filter(|&it| it <= VALUE_BYTES_MAX);
+                let length =
+                    words.next().and_then(number).filter(|&length| length <= VALUE_BYTES_MAX);
                 let length = length.ok_or_else(|| invalid(line))? as usize;
                 let reply = Self::with_flags(ReplyStatus::Done, words);
                 if input.len() < end + 1 + length + CRLF.len() {

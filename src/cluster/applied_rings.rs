@@ -36,17 +36,18 @@ impl AppliedRings {
         layout: &Layout,
         rings: RingState,
     ) -> Result<Self, RingError> {
-        let ring = |nodes: &[Node], copies| match known.and_then(|it| it.ring_of(nodes, copies)) {
-            Some(ring) => Ok(ring.clone()),
-            None => Ring::new(&Layout { copies, ..*layout }, nodes),
-        };
+        let ring =
+            |nodes: &[Node], copies| match known.and_then(|known| known.ring_of(nodes, copies)) {
+                Some(ring) => Ok(ring.clone()),
+                None => Ring::new(&Layout { copies, ..*layout }, nodes),
+            };
         let read_ring = ring(rings.read_nodes(), rings.settings().copies)?;
         let is_changing = rings.phase != RingPhase::Settled;
         let write_only_ring = is_changing
             .then(|| ring(rings.write_only_nodes(), rings.write_only_settings().copies))
             .transpose()?;
-        let same_change = known.filter(|it| it.rings.is_same_change(&rings));
-        let checked_plan = same_change.and_then(|it| it.checked_plan.clone());
+        let same_change = known.filter(|known| known.rings.is_same_change(&rings));
+        let checked_plan = same_change.and_then(|known| known.checked_plan.clone());
         Ok(Self { rings, read_ring, write_only_ring, checked_plan })
     }
 
@@ -165,8 +166,12 @@ mod tests {
             assert_eq!(at(phase).plan().unwrap(), plan, "{phase}");
         }
         assert!(plan.lost.is_empty(), "each slot of the down node has another owner");
-        assert!(plan.moves.iter().all(|it| it.target != NodeId(3) && it.source != NodeId(3)));
-        assert!(plan.moves.iter().any(|it| it.target == NodeId(4)));
+        assert!(
+            plan.moves
+                .iter()
+                .all(|transfer| transfer.target != NodeId(3) && transfer.source != NodeId(3))
+        );
+        assert!(plan.moves.iter().any(|transfer| transfer.target == NodeId(4)));
         let applied = at(RingPhase::Fill);
         let checked = applied.check(plan).unwrap();
         assert_eq!(checked.transfers_from(NodeId(2)).len(), 1);

@@ -148,7 +148,9 @@ impl CheckedPlan {
     #[must_use]
     pub fn transfers_from(&self, me: NodeId) -> Vec<(NodeId, Vec<u32>)> {
         let mut transfers = BTreeMap::<NodeId, Vec<u32>>::new();
-        for Move { slots, target, .. } in self.0.moves.iter().filter(|it| it.source == me) {
+        for Move { slots, target, .. } in
+            self.0.moves.iter().filter(|transfer| transfer.source == me)
+        {
             transfers.entry(*target).or_default().extend(slots.clone());
         }
         transfers.into_iter().collect()
@@ -281,7 +283,7 @@ impl PlannedChange<'_> {
     /// catch up. If there are no sources at all, the plan must list the slot as lost.
     fn check_slot(&self, slot: u32, senders: &SlotSenders, is_lost: bool) -> Result<(), PlanFlaw> {
         let complete = self.complete_owners(slot);
-        let partial = self.owners_where(slot, |it| it == SlotSource::Partial);
+        let partial = self.owners_where(slot, |source| source == SlotSource::Partial);
         let mut is_needed = false;
         for (rank, (target, source)) in self.after.owners(slot).enumerate() {
             if !source.is_live() || self.before.rank(slot, target).is_some() {
@@ -294,7 +296,7 @@ impl PlannedChange<'_> {
             }
             if senders & partial != partial {
                 let missing = (partial & !senders).trailing_zeros() as usize;
-                let source = self.before.owners(slot).nth(missing).map_or(target, |it| it.0);
+                let source = self.before.owners(slot).nth(missing).map_or(target, |owner| owner.0);
                 return Err(PlanFlaw::Withheld { slot, source, target });
             }
         }
@@ -385,12 +387,12 @@ mod tests {
         /// slot.
         fn transfer_from(&self, source: NodeId) -> (usize, u32) {
             let mut moves = self.plan.moves.iter();
-            let matches = |it: &Move| {
+            let matches = |transfer: &Move| {
                 // Slots whose only source catches up lead to another flaw.
-                let owners = self.before.slot_owners(it.slots.start);
+                let owners = self.before.slot_owners(transfer.slots.start);
                 let mut owners = owners.iter().map(|owner| self.before.node(owner).id);
                 let is_complete = owners.any(|id| slot_source(id).is_complete());
-                it.source == source && it.target == C && is_complete
+                transfer.source == source && transfer.target == C && is_complete
             };
             let found = moves.position(matches).unwrap();
             (found, self.plan.moves[found].slots.start)

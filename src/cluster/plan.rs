@@ -114,7 +114,7 @@ impl TransferPlan {
     /// The number of copies to transfer, counted in slots.
     #[must_use]
     pub fn copies(&self) -> u64 {
-        self.moves.iter().map(|it| it.slots.len() as u64).sum()
+        self.moves.iter().map(|transfer| transfer.slots.len() as u64).sum()
     }
 }
 
@@ -245,13 +245,16 @@ mod tests {
         let before = plain(&[1, 2, 3]);
         let after = plain(&[2, 3]);
         let plan = TransferPlan::new(&before, &after, leaving).unwrap();
-        assert!(!plan.moves.is_empty() && plan.moves.iter().all(|it| it.source != NodeId(1)));
+        assert!(
+            !plan.moves.is_empty()
+                && plan.moves.iter().all(|transfer| transfer.source != NodeId(1))
+        );
         let one_copy = |ids: &[u64]| ring(1, ids.iter().map(|&id| Node::new(NodeId(id))));
         let before = one_copy(&[1, 2, 3]);
         let after = one_copy(&[2, 3]);
         let plan = TransferPlan::new(&before, &after, leaving).unwrap();
-        let from_leaver = plan.moves.iter().filter(|it| it.source == NodeId(1));
-        let moved = from_leaver.map(|it| it.slots.len()).sum::<usize>();
+        let from_leaver = plan.moves.iter().filter(|transfer| transfer.source == NodeId(1));
+        let moved = from_leaver.map(|transfer| transfer.slots.len()).sum::<usize>();
         let owned = (0..1 << SLOT_BITS).filter(|&slot| owners(&before, slot) == [1]);
         assert_eq!(moved, owned.count());
     }

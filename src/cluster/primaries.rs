@@ -20,22 +20,25 @@ impl<'a> Primaries<'a> {
     #[must_use]
     pub fn includes(self, hash: KeyHash, node: NodeId) -> bool {
         let (owners, write_only) = self.0.owners_for_write(hash);
-        self.leading(owners).chain(self.leading(write_only)).any(|it| it == node)
+        self.leading(owners).chain(self.leading(write_only)).any(|leader| leader == node)
     }
 
     /// As [`Primaries::includes`], but without the nodes that only stand in for `holder`.
     #[must_use]
     pub fn needs_item_of(self, holder: NodeId, hash: KeyHash, node: NodeId) -> bool {
         let (owners, write_only) = self.0.owners_for_write(hash);
-        let ahead = |owners| self.leading(owners).take_while(|&it| it != holder);
-        ahead(owners).chain(ahead(write_only)).any(|it| it == node)
+        let ahead = |owners| self.leading(owners).take_while(|&leader| leader != holder);
+        ahead(owners).chain(ahead(write_only)).any(|leader| leader == node)
     }
 
     /// For each slot, whether a node owns it as a mere replica.
     pub fn replica_slots(self, node: NodeId) -> impl Iterator<Item = bool> + use<'a> {
         self.0.slot_owners_for_write().map(move |rings| {
             rings.into_iter().flat_map(Owners::iter).any(|owner| self.0.node(owner) == node)
-                && !rings.into_iter().flat_map(|it| self.leading(it)).any(|it| it == node)
+                && !rings
+                    .into_iter()
+                    .flat_map(|owners| self.leading(owners))
+                    .any(|leader| leader == node)
         })
     }
 
@@ -62,8 +65,8 @@ impl<'a> Primaries<'a> {
         for (slot, rings) in (0..).zip(self.0.slot_owners_for_write()) {
             if self.leading(rings[0]).last() == Some(primary) {
                 others(rings)
-                    .filter(|&it| it != primary)
-                    .for_each(|it| slots.entry(it).or_default().push(slot));
+                    .filter(|&other| other != primary)
+                    .for_each(|other| slots.entry(other).or_default().push(slot));
             }
         }
         slots.retain(|&node, _| self.0.roster().is_available(node));

@@ -40,8 +40,8 @@ impl RingBuild {
         let write_only = rings.write_only_nodes();
         let is_alone = read.len() <= 1 && write_only.len() <= 1;
         let needs_plan =
-            rings.phase == RingPhase::Fill && !known.is_some_and(|it| it.has_plan_of(rings));
-        !needs_plan && (is_alone || known.is_some_and(|it| it.has_rings_of(rings)))
+            rings.phase == RingPhase::Fill && !known.is_some_and(|known| known.has_plan_of(rings));
+        !needs_plan && (is_alone || known.is_some_and(|known| known.has_rings_of(rings)))
     }
 
     /// Builds the rings, and the transfer plan if one is needed.

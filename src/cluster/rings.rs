@@ -483,7 +483,8 @@ impl RingState {
                 let serves = member.and_then(|member| member.current_info());
                 let serves = serves.filter(|info| info.state != NodeState::Joining);
                 serves.is_none_or(|info| {
-                    self.participant(node.id).is_some_and(|it| it.generation == info.generation)
+                    self.participant(node.id)
+                        .is_some_and(|participant| participant.generation == info.generation)
                 })
             })
     }
@@ -728,7 +729,7 @@ mod tests {
             let at = |phase| RingState { phase, new: settled(new).new, ..settled(old) };
             let phases = [at(RingPhase::HandOver), at(RingPhase::Commit), settled(new)];
             for (pair, sides) in
-                phases.windows(2).flat_map(|pair| (0_u32..8).map(move |it| (pair, it)))
+                phases.windows(2).flat_map(|pair| (0_u32..8).map(move |sides| (pair, sides)))
             {
                 let is_here = |node: NodeId| sides >> (node.0 - 1) & 1 == 1;
                 let both =

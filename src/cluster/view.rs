@@ -1,12 +1,11 @@
 //! How a node routes requests: the rings that it follows, and what each node can do.
 
-use super::fallback::FallbackOwners;
-use super::{
-    AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
-};
+
 use crate::placed_key::{OnRing, PlacedKey};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
+use super::{AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster};
+use super::fallback::FallbackOwners;
 
 /// What one node knows of the cluster. A view never changes; a new one replaces it.
 ///
@@ -292,7 +291,7 @@ impl ClusterView {
     pub fn replicas_in_zone(&self, key: impl OnRing, me: NodeId) -> impl Iterator<Item = NodeId> {
         let zone = self.roster.index_of(me).map(|me| self.roster.zone(me));
         let is_in_zone = move |&owner: &u16| Some(self.roster.zone(owner)) == zone;
-        let mut owners = self.read_owners(key).iter().filter(|&it| self.roster.executes(it));
+        let mut owners = self.read_owners(key).iter().filter(|&owner| self.roster.executes(owner));
         let is_primary_far = owners.next().is_some_and(|primary| !is_in_zone(&primary));
         let near = owners.filter(move |owner| is_primary_far && is_in_zone(owner));
         near.map(|owner| self.node(owner)).filter(move |&node| node != me)
@@ -485,10 +484,11 @@ impl ClusterView {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::{Cause, LivenessNotice, MemberEvent};
     use ringcached_ring::{Layout, Node};
     use std::time::Duration;
+    use super::*;
+
 
     fn ring(ids: std::ops::Range<u64>) -> Ring {
         let nodes: Vec<Node> = ids.map(|id| Node::new(NodeId(id))).collect();

@@ -178,8 +178,9 @@ impl Miniature {
 
     /// The mean size of all copies of the items.
     pub(crate) fn mean_item_bytes(&self) -> Option<f64> {
-        let copies_percent = |it: &NamespaceQueues| {
-            (it.queues[0].len + it.queues[1].len) as u64 * it.allowance.cost_percent
+        let copies_percent = |namespace: &NamespaceQueues| {
+            (namespace.queues[0].len + namespace.queues[1].len) as u64
+                * namespace.allowance.cost_percent
         };
         let copies = self.namespaces.iter().map(copies_percent).sum::<u64>() as f64 / 100.0;
         (copies > 0.0).then(|| total(self.bytes) as f64 / copies)
@@ -219,8 +220,10 @@ impl Miniature {
     fn oldest(&self, fifo: Fifo) -> Option<KeyNumber> {
         self.namespaces
             .iter()
-            .filter(|it| it.allowance.evicts && total(it.bytes) > it.allowance.bytes_min)
-            .filter_map(|it| it.queues[fifo as usize].oldest())
+            .filter(|namespace| {
+                namespace.allowance.evicts && total(namespace.bytes) > namespace.allowance.bytes_min
+            })
+            .filter_map(|namespace| namespace.queues[fifo as usize].oldest())
             .max_by_key(|&number| self.clock.wrapping_sub(self.keys[usize::from(number)].entered))
     }
 

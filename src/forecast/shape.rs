@@ -36,7 +36,7 @@ impl ClusterShape {
 
     /// The memory of all nodes in a scenario, over what they have now.
     pub(crate) fn memory_factor(&self, scenario: SizingScenario) -> f64 {
-        let usable = |it| self.node_bytes(it).saturating_sub(SPARE_BYTES).max(1) as f64;
+        let usable = |scenario| self.node_bytes(scenario).saturating_sub(SPARE_BYTES).max(1) as f64;
         self.nodes_factor(scenario) * usable(scenario) / usable(SizingScenario::Current)
     }
 
@@ -108,7 +108,7 @@ impl ClusterShape {
 
 impl PartialEq for ClusterShape {
     fn eq(&self, other: &Self) -> bool {
-        let figures = |it: &Self| (it.nodes, it.copies, it.memory_bytes, it.evicts);
+        let figures = |shape: &Self| (shape.nodes, shape.copies, shape.memory_bytes, shape.evicts);
         figures(self) == figures(other) && self.namespaces.iter().eq(other.namespaces.iter())
     }
 }

@@ -178,7 +178,7 @@ impl Simulator {
         self.accesses_since_tick = self.accesses_since_tick.saturating_add(1);
         let known = self.numbers.get(&hash.0).copied();
         let number = known.unwrap_or_else(|| self.add_key(hash, access));
-        let held = self.miniatures.each_mut().map(|it| it.find(number, now));
+        let held = self.miniatures.each_mut().map(|miniature| miniature.find(number, now));
         let key = &mut self.keys[usize::from(number)];
         if matches!(access.kind, AccessKind::Write | AccessKind::Touch) {
             key.left_s = self.shape.limit_left_s(key.namespace, access.left_s);
@@ -212,7 +212,7 @@ impl Simulator {
                 }
             }
         }
-        self.count(number, access.kind, held.map(|it| it.is_some()), now);
+        self.count(number, access.kind, held.map(|item| item.is_some()), now);
     }
 
     /// Counts an access, given which miniatures `held` the item before it.

@@ -48,7 +48,7 @@ impl ReadWindow {
             simulated: simulator.counts(id),
             averages: ForecastInput {
                 namespace: namespace.name().to_owned(),
-                extra_hits_per_s: shape.alternatives().map(|it| (it, 0.0)).collect(),
+                extra_hits_per_s: shape.alternatives().map(|scenario| (scenario, 0.0)).collect(),
                 ..ForecastInput::default()
             },
         });
@@ -59,8 +59,9 @@ impl ReadWindow {
     /// while, so that the result of a load test can be looked at afterwards.
     pub fn update(&mut self, simulator: &Simulator, real: &[ReadCounts], now: Timestamp) {
         let elapsed_s = now.since(self.updated_at).as_secs_f64().max(0.001);
-        let is_idle = |it: &NamespaceWindow| {
-            it.real == real[it.id.index()] && it.simulated.reads == simulator.counts(it.id).reads
+        let is_idle = |window: &NamespaceWindow| {
+            window.real == real[window.id.index()]
+                && window.simulated.reads == simulator.counts(window.id).reads
         };
         if self.namespaces.iter().all(is_idle) {
             if self.age_s == 0.0 || elapsed_s > FADE_S_MAX {
@@ -84,8 +85,8 @@ impl ReadWindow {
     /// The averages of the namespaces that have had reads.
     #[must_use]
     pub fn inputs(&self) -> Vec<ForecastInput> {
-        let all = self.namespaces.iter().map(|it| &it.averages);
-        all.filter(|it| it.reads_per_s > 0.0 || it.sampled_reads > 0.0).cloned().collect()
+        let all = self.namespaces.iter().map(|window| &window.averages);
+        all.filter(|input| input.reads_per_s > 0.0 || input.sampled_reads > 0.0).cloned().collect()
     }
 }
 
@@ -97,8 +98,9 @@ impl NamespaceWindow {
         };
         let growth = |before: u64, after: u64| after.saturating_sub(before) as f64;
         let before = self.simulated;
-        let misses =
-            |it: SizingScenario| growth(before.misses[it as usize], simulated.misses[it as usize]);
+        let misses = |scenario: SizingScenario| {
+            growth(before.misses[scenario as usize], simulated.misses[scenario as usize])
+        };
         let hits = growth(self.real.hits, real.hits);
         let averages = &mut self.averages;
         blend(&mut averages.hits_per_s, hits);

@@ -49,20 +49,21 @@ impl NamespaceList {
         settings: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<(), NamespaceError> {
         let before = self.find(name).cloned();
-        if before.is_none() && self.iter().filter(|it| !it.is_built_in()).count() == NAMESPACES_MAX
+        if before.is_none()
+            && self.iter().filter(|other| !other.is_built_in()).count() == NAMESPACES_MAX
         {
             return Err(NamespaceError::TooMany(NAMESPACES_MAX));
         }
         let new = before.unwrap_or_else(|| Namespace::named(name)).with(settings)?;
         if let Some(error) =
-            self.iter().filter(|it| it.name() != name).find_map(|it| overlap(&new, it))
+            self.iter().filter(|other| other.name() != name).find_map(|other| overlap(&new, other))
         {
             return Err(error);
         }
         self.0.retain(|other| other.name() != name);
-        let at = self
-            .0
-            .partition_point(|it| (!it.is_built_in(), it.name()) < (!new.is_built_in(), name));
+        let at = self.0.partition_point(|other| {
+            (!other.is_built_in(), other.name()) < (!new.is_built_in(), name)
+        });
         self.0.insert(at, new);
         Ok(())
     }
@@ -111,7 +112,9 @@ impl NamespaceList {
 
     /// The definitions that lead to this list.
     pub fn definitions(&self) -> impl Iterator<Item = String> {
-        self.iter().filter(|&it| *it != Namespace::named(it.name())).map(Namespace::to_string)
+        self.iter()
+            .filter(|&namespace| *namespace != Namespace::named(namespace.name()))
+            .map(Namespace::to_string)
     }
 }
 

@@ -169,6 +169,7 @@ fn parse_prefix(text: &str) -> Result<String, String> {
 
 fn parse_ttl_s(text: &str) -> Result<u32, String> {
     let ttl = units::time(text)?;
-    let seconds = u32::try_from(ttl.as_secs()).ok().filter(|&it| it > 0 && ttl.subsec_nanos() == 0);
+    let seconds =
+        u32::try_from(ttl.as_secs()).ok().filter(|&seconds| seconds > 0 && ttl.subsec_nanos() == 0);
     seconds.ok_or_else(|| "it must be whole seconds, as in 90s or 12h, or none".to_owned())
 }

@@ -154,8 +154,11 @@ impl NamespaceTable {
     pub fn adds_copies_to(&self, earlier: &Self) -> bool {
         let copies = |table: &Self, key: &str| table.policy(table.of_key(key.as_bytes())).copies;
         // Each key is in the same two namespaces as one of these.
-        let mut keys =
-            earlier.list.iter().chain(self.list.iter()).map(|it| it.prefix().unwrap_or_default());
+        let mut keys = earlier
+            .list
+            .iter()
+            .chain(self.list.iter())
+            .map(|namespace| namespace.prefix().unwrap_or_default());
         keys.any(|key| copies(self, key) > copies(earlier, key))
     }
 

@@ -62,7 +62,8 @@ fn only_what_differs_is_named() {
 #[test]
 fn the_number_of_namespaces_is_limited() {
     let mut full = NamespaceList::default();
-    (0..NAMESPACES_MAX).for_each(|it| full.set(&format!("n{it},prefix={it}:")).unwrap());
+    (0..NAMESPACES_MAX)
+        .for_each(|number| full.set(&format!("n{number},prefix={number}:")).unwrap());
     assert_eq!(full.set("more,prefix=m"), Err(NamespaceError::TooMany(NAMESPACES_MAX)));
     full.set("n0,copies=1").unwrap();
     let table = NamespaceTable::default().changed_to(full);
@@ -118,7 +119,7 @@ proptest! {
         }
         let table = NamespaceTable::from(list);
         for key in keys.iter().chain(&prefixes) {
-            let found = table.iter().find(|(_, it)| it.prefix().is_some_and(|it| key.starts_with(it)));
+            let found = table.iter().find(|(_, namespace)| namespace.prefix().is_some_and(|prefix| key.starts_with(prefix)));
             prop_assert_eq!(table.of_key(key.as_bytes()), found.map(|(id, _)| id).unwrap_or_default());
         }
     }

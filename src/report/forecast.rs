@@ -153,31 +153,37 @@ impl Outlook {
     /// The predicted hit ratio in a scenario, if there is one.
     #[must_use]
     pub fn predicted(&self, scenario: SizingScenario) -> Option<f64> {
-        self.predictions.iter().find(|it| it.scenario == scenario).map(|it| it.hit_ratio)
+        self.predictions
+            .iter()
+            .find(|prediction| prediction.scenario == scenario)
+            .map(|prediction| prediction.hit_ratio)
     }
 
     /// Only the difference between two simulations is added to the real hits. A hot key hits in both,
     /// so it does not matter whether it is in the sample.
     fn of(inputs: &[ForecastInput], namespace: Option<&str>) -> Self {
         let inputs =
-            || inputs.iter().filter(|it| namespace.is_none_or(|name| name == it.namespace));
-        let sum =
-            |figure: fn(&ForecastInput) -> f64| inputs().fold(0.0, |sum, it| sum + figure(it));
-        let reads_per_s = sum(|it| it.reads_per_s);
-        let hits_per_s = sum(|it| it.hits_per_s);
+            || inputs.iter().filter(|input| namespace.is_none_or(|name| name == input.namespace));
+        let sum = |figure: fn(&ForecastInput) -> f64| {
+            inputs().fold(0.0, |sum, input| sum + figure(input))
+        };
+        let reads_per_s = sum(|input| input.reads_per_s);
+        let hits_per_s = sum(|input| input.hits_per_s);
         let state = if reads_per_s == 0.0
-            || sum(|it| it.sampled_reads) < SAMPLED_READS_MIN
-            || inputs().map(|it| it.sampled_keys).sum::<u64>() < SAMPLED_KEYS_MIN
+            || sum(|input| input.sampled_reads) < SAMPLED_READS_MIN
+            || inputs().map(|input| input.sampled_keys).sum::<u64>() < SAMPLED_KEYS_MIN
         {
             ForecastState::TooLittleData
-        } else if sum(|it| it.unknown_hits_per_s) > UNKNOWN_SHARE_MAX * reads_per_s {
+        } else if sum(|input| input.unknown_hits_per_s) > UNKNOWN_SHARE_MAX * reads_per_s {
             ForecastState::WarmingUp
         } else {
             ForecastState::Ready
         };
         let predict = |scenario| {
-            let extra = inputs().flat_map(|it| &it.extra_hits_per_s).filter(|it| it.0 == scenario);
-            let extra_per_s = extra.map(|it| it.1).reduce(|sum, per_s| sum + per_s)?;
+            let extra = inputs()
+                .flat_map(|input| &input.extra_hits_per_s)
+                .filter(|&&(other, _)| other == scenario);
+            let extra_per_s = extra.map(|&(_, per_s)| per_s).reduce(|sum, per_s| sum + per_s)?;
             let hit_ratio = ((hits_per_s + extra_per_s) / reads_per_s).clamp(0.0, 1.0);
             (state == ForecastState::Ready).then_some(Prediction { scenario, hit_ratio })
         };
@@ -213,7 +219,7 @@ mod tests {
         let Forecast { cluster, namespaces } = Forecast::of(&inputs);
         let all = [&cluster, &namespaces[0], &namespaces[1]];
         assert_eq!(
-            all.map(|it| it.predicted(SizingScenario::OneMoreNode)),
+            all.map(|outlook| outlook.predicted(SizingScenario::OneMoreNode)),
             [0.625, 0.5, 0.75].map(Some)
         );
         assert_eq!(cluster.predicted(SizingScenario::OneFewerNode), None);

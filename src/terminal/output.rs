@@ -159,8 +159,8 @@ impl TextTable {
             shown.iter().map(|column| column.width() + GAP.len()).sum::<usize>() - GAP.len()
         };
         while width(&shown) > width_max {
-            let optional = shown.iter().enumerate().filter(|(_, it)| it.dispensability > 0);
-            let least = optional.max_by_key(|(_, it)| it.dispensability).map(|(at, _)| at);
+            let optional = shown.iter().enumerate().filter(|(_, column)| column.dispensability > 0);
+            let least = optional.max_by_key(|(_, column)| column.dispensability).map(|(at, _)| at);
             let Some(least) = least else { break };
             shown.remove(least);
         }

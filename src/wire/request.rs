@@ -105,7 +105,7 @@ const FAILURES: [Failure; 8] = [
 const UNKNOWN: DecodeError = DecodeError::Other("unknown variant");
 
 fn position<T: PartialEq + Copy>(all: &[T], variant: T) -> u8 {
-    all.iter().position(|&it| it == variant).expect("the list has every variant") as u8
+    all.iter().position(|&other| other == variant).expect("the list has every variant") as u8
 }
 
 fn variant<T: Copy>(all: &[T], position: u8) -> Result<T, DecodeError> {
@@ -325,7 +325,7 @@ impl<'a> WireResponse<'a> {
     fn into_response(self) -> Result<(Response, Option<&'a [u8]>), DecodeError> {
         let item = self.item.map(WireItem::into_facts);
         // The client is told this length, and would lose its place in the replies.
-        if self.value.is_some_and(|value| item.is_none_or(|it| it.value_len != value.len())) {
+        if self.value.is_some_and(|value| item.is_none_or(|item| item.value_len != value.len())) {
             return Err(DecodeError::Other("the value does not match the item"));
         }
         let old_ttl = self.old_ttl.map(WireTtl::into_ttl);

@@ -1023,7 +1023,8 @@ fn flags_override_variables_which_override_the_file() {
     command.env("RINGCACHED_TLS", "no").env("RINGCACHED_PORT", "tcp://10.0.0.1:11211");
     let text = Run::from(command.output().unwrap()).answer();
     let options = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let options: BTreeMap<&str, [&str; 2]> = options.map(|it| (it[0], [it[1], it[2]])).collect();
+    let options: BTreeMap<&str, [&str; 2]> =
+        options.map(|option| (option[0], [option[1], option[2]])).collect();
     assert_eq!(options["memory"], ["1g", &format!("{}:1", file.display())], "{text}");
     assert_eq!(options["threads"], ["2", "RINGCACHED_THREADS"]);
     assert_eq!(options["copies"], ["1", "command"]);
@@ -1092,7 +1093,8 @@ fn misspelt_variables_are_named() {
     command.envs(known.map(|name| (format!("RINGCACHED_{name}"), "x")));
     let run = Run::from(command.output().unwrap());
     assert_eq!(run.code, 0, "{run:?}");
-    let mut warnings: Vec<&str> = run.stderr.lines().filter(|it| it.contains("warning")).collect();
+    let mut warnings: Vec<&str> =
+        run.stderr.lines().filter(|line| line.contains("warning")).collect();
     warnings.sort_unstable();
     assert_eq!(
         warnings,

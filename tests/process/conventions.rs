@@ -46,7 +46,8 @@ fn pure_crates_have_no_side_effects() {
 fn side_effect(line: &str) -> Option<String> {
     let code = code(line);
     let mut words = code.split(|c: char| !c.is_alphanumeric() && !"_!'".contains(c));
-    let kind = |word| SIDE_EFFECTS.iter().find(|(_, names)| names.split(' ').any(|it| it == word));
+    let kind =
+        |word| SIDE_EFFECTS.iter().find(|(_, names)| names.split(' ').any(|name| name == word));
     words.find_map(kind).map(|&(kind, _)| kind.to_owned())
 }
 

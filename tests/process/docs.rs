@@ -463,8 +463,9 @@ fn examples(text: &str) -> Vec<String> {
     let spans = prose.flat_map(|line| line.text.split('`').skip(1).step_by(2));
     let call = |shown: &str| {
         let Some(rest) = shown.strip_prefix("cargo run ") else {
-            let is_call =
-                ["ringcached ", "ringcached-bench "].iter().any(|it| shown.starts_with(it));
+            let is_call = ["ringcached ", "ringcached-bench "]
+                .iter()
+                .any(|program| shown.starts_with(program));
             return is_call.then(|| shown.to_owned());
         };
         let (options, arguments) = rest.split_once("-- ")?;

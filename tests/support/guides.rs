@@ -46,7 +46,7 @@ impl Guide {
         pages
             .into_iter()
             .chain(guides)
-            .filter(|name| Path::new(name).extension().is_some_and(|it| it == "md"))
+            .filter(|name| Path::new(name).extension().is_some_and(|extension| extension == "md"))
             .map(|name| Self::parse(&name, &fs::read_to_string(docs.join(&name)).unwrap()))
             .collect()
     }

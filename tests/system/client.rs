@@ -10,7 +10,7 @@ fn the_client_shards_keys_over_memcached_servers() {
     let one = Memcached::start();
     let other = Memcached::start();
     run(async {
-        let cache = Client::connect([&one, &other].map(|it| it.address.to_string())).await?;
+        let cache = Client::connect([&one, &other].map(|node| node.address.to_string())).await?;
         let keys: Vec<String> = (0..200).map(|number| format!("key-{number}")).collect();
         for key in &keys {
             let fetch = async || Ok::<_, ClientError>("1");

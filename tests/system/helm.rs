@@ -109,12 +109,13 @@ pod:
         let values = [values.to_str().unwrap()];
         let made = output("helm", &[&chart, &values[..], more].concat());
         let objects = YamlLoader::load_from_str(&made).unwrap();
-        let set = objects.into_iter().find(|it| it["kind"].as_str() == Some("StatefulSet"));
+        let set = objects.into_iter().find(|object| object["kind"].as_str() == Some("StatefulSet"));
         set.unwrap()["spec"]["template"]["spec"].clone()
     };
     let pod = render(&[]);
     let names = |list: &Yaml| {
-        let names = list.as_vec().unwrap().iter().map(|it| it["name"].as_str().unwrap().to_owned());
+        let names =
+            list.as_vec().unwrap().iter().map(|entry| entry["name"].as_str().unwrap().to_owned());
         names.collect::<Vec<_>>()
     };
     assert_eq!(names(&pod["volumes"]), ["config", "data"]);

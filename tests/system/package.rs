@@ -62,7 +62,7 @@ fn a_release_has_all_its_parts() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|it| it["name"].as_str().unwrap())
+        .map(|component| component["name"].as_str().unwrap())
         .collect();
     assert!(crates.contains(&"tokio") && crates.contains(&"ring"), "{crates:?}");
     assert!(!crates.contains(&"proptest") && !crates.contains(&"hashring"), "{crates:?}");

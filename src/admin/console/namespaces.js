@@ -13,7 +13,7 @@ const COLUMNS = [
     valueColumn("Min", ({ min_bytes }) => bytes(min_bytes || null), "number detail"),
     valueColumn("Max", ({ max_bytes }) => bytes(max_bytes), "number detail"),
     valueColumn("Ops/s", ({ requests_per_s }) => rate(requests_per_s)),
-    valueColumn("Hit ratio", (it) => percent(it.reads_per_s > 0 ? it.hits_per_s / it.reads_per_s : null)),
+    valueColumn("Hit ratio", ({ reads_per_s, hits_per_s }) => percent(reads_per_s > 0 ? hits_per_s / reads_per_s : null)),
     valueColumn("Evictions/s", ({ evictions_per_s }) => rate(evictions_per_s), "number detail"),
     valueColumn("Refusals/s", ({ refusals_per_s }) => rate(refusals_per_s), "number detail"),
 ];

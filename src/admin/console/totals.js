@@ -74,7 +74,7 @@ function replication({ ring, copies, members, namespaces }) {
     }
     // A key cannot have more copies than there are nodes.
     const kept = Math.min(copies, members.filter((member) => member.copies_share > 0).length);
-    const fewer = namespaces.filter((it) => kept > 1 && it.copies !== String(copies));
+    const fewer = namespaces.filter((namespace) => kept > 1 && namespace.copies !== String(copies));
     const except = fewer.length > 0 ? `, except in ${plural(fewer.length, "namespace", "namespaces")}` : "";
     const note = `of keys have ${plural(kept, "copy", "copies")}${except}`;
     return { value, note, level: lacking > 0 ? "warning" : null };

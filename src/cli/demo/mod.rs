@@ -151,7 +151,8 @@ impl Demo {
 
     /// Tells the user what has changed since the last report.
     fn show_health(&mut self, report: &ClusterReport) {
-        let lacks_copies = report.ring.as_ref().is_some_and(|it| it.slots_with_too_few_copies > 0);
+        let lacks_copies =
+            report.ring.as_ref().is_some_and(|ring| ring.slots_with_too_few_copies > 0);
         let has_enough_nodes = self.nodes.serving().count() as u64 >= report.copies;
         if self.lacks_copies && !lacks_copies && has_enough_nodes && report.copies > 1 {
             self.screen.event(&format!("Every key has {} copies again.", report.copies));
@@ -159,7 +160,7 @@ impl Demo {
         if report.health != self.health {
             let health = verdict(report.health);
             let problem = report.problems.first().filter(|_| report.health >= Health::Degraded);
-            let reason = problem.map_or(".".to_owned(), |it| format!(": {}", it.message));
+            let reason = problem.map_or(".".to_owned(), |problem| format!(": {}", problem.message));
             self.screen.event(&format!("The cluster is {health}{reason}"));
         }
         self.lacks_copies = lacks_copies;

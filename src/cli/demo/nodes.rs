@@ -150,7 +150,8 @@ impl DemoNodes {
         let mut command = Command::new(env::current_exe()?);
         // The environment may hold options that are meant for a real node.
         let variables = env::vars_os().map(|(variable, _)| variable);
-        for variable in variables.filter(|it| it.to_string_lossy().starts_with(VARIABLE_PREFIX)) {
+        for variable in variables.filter(|name| name.to_string_lossy().starts_with(VARIABLE_PREFIX))
+        {
             command.env_remove(variable);
         }
         command.args(NODE_FLAGS.split(' '));

@@ -56,20 +56,23 @@ fn rows(outlook: &Outlook) -> Vec<(&Outlook, Prediction)> {
 fn table(rows: &[(&Outlook, Prediction)]) -> TextTable {
     let mut table = TableBuilder::new(rows);
     table.words("namespace", |(outlook, _)| outlook.namespace.clone()).only_wide();
-    let scenario =
-        |it: SizingScenario| Cell::words(it.name().to_owned()).shown_as(label(it).to_owned());
-    table.cells("scenario", |(_, it)| scenario(it.scenario)).headed("WHAT IF");
+    let scenario = |scenario: SizingScenario| {
+        Cell::words(scenario.name().to_owned()).shown_as(label(scenario).to_owned())
+    };
+    table.cells("scenario", |(_, prediction)| scenario(prediction.scenario)).headed("WHAT IF");
     table.numbers(
         "hit_ratio",
-        |(_, it)| it.hit_ratio,
+        |(_, prediction)| prediction.hit_ratio,
         |share: f64| format!("{:.1}%", share * 100.0),
     );
-    let change = |(outlook, it): &(&Outlook, Prediction)| {
-        Some(it.hit_ratio - outlook.hit_ratio?).filter(|_| it.scenario != SizingScenario::Current)
+    let change = |(outlook, prediction): &(&Outlook, Prediction)| {
+        Some(prediction.hit_ratio - outlook.hit_ratio?)
+            .filter(|_| prediction.scenario != SizingScenario::Current)
     };
     table.numbers("change", change, |share: f64| format!("{:+.1}", share * 100.0));
-    let misses =
-        |(outlook, it): &(&Outlook, Prediction)| outlook.reads_per_s * (1.0 - it.hit_ratio);
+    let misses = |(outlook, prediction): &(&Outlook, Prediction)| {
+        outlook.reads_per_s * (1.0 - prediction.hit_ratio)
+    };
     table.numbers("misses_per_s", misses, rounded).headed("MISSES/S");
     table.finish()
 }

@@ -76,7 +76,8 @@ mod tests {
     fn only_copies_that_answered_can_differ() {
         let copy = |answered, version: Option<&str>| CopyReport {
             answered,
-            item: version.map(|it| ItemReport { version: it.to_owned(), ..ItemReport::default() }),
+            item: version
+                .map(|version| ItemReport { version: version.to_owned(), ..ItemReport::default() }),
             ..CopyReport::default()
         };
         assert!(!differ(&[copy(true, Some("1")), copy(true, Some("1")), copy(false, None)]));

@@ -113,7 +113,8 @@ struct KeyCursor {
 impl KeyListing<'_> {
     /// Reads a page from the node that is furthest behind, and returns the keys that all have passed.
     fn next_keys(&mut self) -> Option<OrderedKeys> {
-        let (at, cursor) = self.cursors.iter_mut().enumerate().min_by_key(|(_, it)| it.position)?;
+        let (at, cursor) =
+            self.cursors.iter_mut().enumerate().min_by_key(|(_, cursor)| cursor.position)?;
         let page = cursor.read_page(self.first, self.prefix, &mut self.waiting);
         let next = self.runtime.block_on(page).unwrap_or_else(|why| {
             output::note(format_args!("warning: {why}"));

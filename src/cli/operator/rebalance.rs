@@ -154,14 +154,14 @@ pub(super) fn state(ring: &RingReport) -> String {
 
 fn table(ring: &RingReport) -> TextTable {
     let mut table = TableBuilder::new(&ring.transfers);
-    table.words("source", |it| it.from.clone());
-    table.words("target", |it| it.to.clone());
-    table.numbers("slots", |it| it.slots, thousands);
-    table.numbers("share_done", |it| it.share_done, percent).headed("DONE");
-    table.numbers("items", |it| it.items, thousands);
-    table.numbers("bytes", |it| it.bytes, binary_bytes);
-    table.numbers("bytes_per_s", |it| it.bytes_per_s, binary_bytes).headed("BYTES/S");
-    table.numbers("left_s", |it| it.left_s, seconds).headed("TIME LEFT");
+    table.words("source", |transfer| transfer.from.clone());
+    table.words("target", |transfer| transfer.to.clone());
+    table.numbers("slots", |transfer| transfer.slots, thousands);
+    table.numbers("share_done", |transfer| transfer.share_done, percent).headed("DONE");
+    table.numbers("items", |transfer| transfer.items, thousands);
+    table.numbers("bytes", |transfer| transfer.bytes, binary_bytes);
+    table.numbers("bytes_per_s", |transfer| transfer.bytes_per_s, binary_bytes).headed("BYTES/S");
+    table.numbers("left_s", |transfer| transfer.left_s, seconds).headed("TIME LEFT");
     table.finish()
 }
 

@@ -43,9 +43,10 @@ pub(crate) fn write_status(
     }
     tables::members(report).write_aligned(out, format)?;
     for (copies, items) in [(Copies::Hot, "cold items"), (Copies::One, "items")] {
-        let namespaces = report.namespaces.iter().filter(|it| it.copies.parse() == Ok(copies));
+        let namespaces =
+            report.namespaces.iter().filter(|namespace| namespace.copies.parse() == Ok(copies));
         let names = output::escape_invisible(
-            &namespaces.map(|it| &*it.name).collect::<Vec<_>>().join(", "),
+            &namespaces.map(|namespace| &*namespace.name).collect::<Vec<_>>().join(", "),
         );
         if !names.is_empty() && report.copies > 1 {
             writeln!(

@@ -17,41 +17,55 @@ use std::collections::BTreeSet;
 /// what its own clients see.
 pub(crate) fn members(report: &ClusterReport) -> TextTable {
     let known = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-    let load = |it: &MemberReport| it.report.as_ref().map(|node| node.traffic);
-    let uptime_s = |it: &MemberReport| Some(it.report.as_ref()?.uptime_s as f64);
+    let load = |member: &MemberReport| member.report.as_ref().map(|node| node.traffic);
+    let uptime_s = |member: &MemberReport| Some(member.report.as_ref()?.uptime_s as f64);
     let mut table = TableBuilder::new(&report.members);
-    table.cells("node", |it| {
-        let star = if it.node_id == report.node_id { "*" } else { "" };
-        Cell::words(it.display_name().to_owned()).shown_as(name(it) + star)
+    table.cells("node", |member| {
+        let star = if member.node_id == report.node_id { "*" } else { "" };
+        Cell::words(member.display_name().to_owned()).shown_as(name(member) + star)
     });
-    table.words("node_id", |it| it.node_id.clone()).only_wide();
-    table.words("state", |it| it.state.name().to_owned());
-    table.words("zone", |it| known(&it.zone)).optional(3);
-    table.words("client_address", |it| known(&it.client));
-    table.words("admin_address", |it| known(&it.admin)).only_wide();
-    table.words("peer_address", |it| known(&it.peer)).only_wide();
-    let build = table.words("build", |it| known(&it.build)).headed("VERSION");
+    table.words("node_id", |member| member.node_id.clone()).only_wide();
+    table.words("state", |member| member.state.name().to_owned());
+    table.words("zone", |member| known(&member.zone)).optional(3);
+    table.words("client_address", |member| known(&member.client));
+    table.words("admin_address", |member| known(&member.admin)).only_wide();
+    table.words("peer_address", |member| known(&member.peer)).only_wide();
+    let build = table.words("build", |member| known(&member.build)).headed("VERSION");
     let builds: BTreeSet<&str> =
-        report.members.iter().filter_map(|it| it.build.as_deref()).collect();
+        report.members.iter().filter_map(|member| member.build.as_deref()).collect();
     if builds.len() < 2 {
         build.only_wide();
     }
-    table.numbers("primary_share", |it| it.primary_share, percent).headed("KEYS").optional(4);
-    table.numbers("copies_share", |it| it.copies_share, percent).headed("COPIES").only_wide();
-    table.numbers("items", |it| Some(it.report.as_ref()?.items), thousands).optional(2);
+    table
+        .numbers("primary_share", |member| member.primary_share, percent)
+        .headed("KEYS")
+        .optional(4);
+    table
+        .numbers("copies_share", |member| member.copies_share, percent)
+        .headed("COPIES")
+        .only_wide();
+    table.numbers("items", |member| Some(member.report.as_ref()?.items), thousands).optional(2);
     table.cells("memory_bytes", memory).headed("MEMORY").aligned_right();
-    let executed_per_s = |it: &MemberReport| Some(it.report.as_ref()?.executed_per_s);
+    let executed_per_s = |member: &MemberReport| Some(member.report.as_ref()?.executed_per_s);
     table.numbers("executed_per_s", executed_per_s, rounded).headed("OPS/S");
-    table.numbers("hit_ratio", |it| it.report.as_ref()?.executed_hit_ratio, percent).optional(1);
-    let received_per_s = |it: &MemberReport| Some(load(it)?.requests_per_s);
+    table
+        .numbers("hit_ratio", |member| member.report.as_ref()?.executed_hit_ratio, percent)
+        .optional(1);
+    let received_per_s = |member: &MemberReport| Some(load(member)?.requests_per_s);
     table.numbers("requests_per_s", received_per_s, rounded).headed("CLIENT OPS/S").only_wide();
-    table.numbers("p99_s", |it| load(it)?.p99_s, latency).headed("P99");
-    let stalled_share = |it: &MemberReport| Some(it.report.as_ref()?.stalled_share);
+    table.numbers("p99_s", |member| load(member)?.p99_s, latency).headed("P99");
+    let stalled_share = |member: &MemberReport| Some(member.report.as_ref()?.stalled_share);
     table.numbers("stalled_share", stalled_share, percent).headed("STALLED").only_wide();
     table.numbers("uptime_s", uptime_s, seconds).headed("UP").optional(5);
-    table.numbers("round_trip_s", |it| it.round_trip_s, latency).headed("ROUND TRIP").only_wide();
-    table.numbers("calls", |it| it.calls, thousands).headed("IN-FLIGHT").only_wide();
-    table.numbers("stale_slots", |it| it.stale_slots, thousands).headed("OUT OF SYNC").only_wide();
+    table
+        .numbers("round_trip_s", |member| member.round_trip_s, latency)
+        .headed("ROUND TRIP")
+        .only_wide();
+    table.numbers("calls", |member| member.calls, thousands).headed("IN-FLIGHT").only_wide();
+    table
+        .numbers("stale_slots", |member| member.stale_slots, thousands)
+        .headed("OUT OF SYNC")
+        .only_wide();
     table.finish()
 }
 
@@ -67,26 +81,35 @@ fn memory(member: &MemberReport) -> Cell {
 /// The namespaces with their policies, memory and traffic.
 pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
     let mut table = TableBuilder::new(namespaces);
-    table.words("namespace", |it| it.name.clone());
-    table.words("prefix", |it| it.prefix.clone()).optional(2);
-    table.words("copies", |it| it.copies.clone()).optional(1);
-    table.words("when_full", |it| it.when_full.clone()).only_wide();
+    table.words("namespace", |namespace| namespace.name.clone());
+    table.words("prefix", |namespace| namespace.prefix.clone()).optional(2);
+    table.words("copies", |namespace| namespace.copies.clone()).optional(1);
+    table.words("when_full", |namespace| namespace.when_full.clone()).only_wide();
     table
-        .numbers("max_ttl_s", |it| it.max_ttl_s.map(f64::from), seconds)
+        .numbers("max_ttl_s", |namespace| namespace.max_ttl_s.map(f64::from), seconds)
         .headed("MAX TTL")
         .only_wide();
-    table.numbers("items", |it| it.items, thousands).optional(5);
-    table.numbers("used_bytes", |it| it.used_bytes, binary_bytes).headed("MEMORY");
+    table.numbers("items", |namespace| namespace.items, thousands).optional(5);
+    table.numbers("used_bytes", |namespace| namespace.used_bytes, binary_bytes).headed("MEMORY");
     table
-        .numbers("min_bytes", |it| Some(it.min_bytes).filter(|&min| min > 0), binary_bytes)
+        .numbers(
+            "min_bytes",
+            |namespace| Some(namespace.min_bytes).filter(|&min| min > 0),
+            binary_bytes,
+        )
         .headed("MIN")
         .optional(3);
-    table.numbers("max_bytes", |it| it.max_bytes, binary_bytes).headed("MAX").optional(4);
-    table.numbers("requests_per_s", |it| it.requests_per_s, rounded).headed("OPS/S");
-    table.numbers("hit_ratio", NamespaceReport::hit_ratio, percent);
-    table.numbers("evictions_per_s", |it| it.evictions_per_s, rounded).headed("EVICTIONS/S");
     table
-        .numbers("refusals_per_s", |it| it.refusals_per_s, rounded)
+        .numbers("max_bytes", |namespace| namespace.max_bytes, binary_bytes)
+        .headed("MAX")
+        .optional(4);
+    table.numbers("requests_per_s", |namespace| namespace.requests_per_s, rounded).headed("OPS/S");
+    table.numbers("hit_ratio", NamespaceReport::hit_ratio, percent);
+    table
+        .numbers("evictions_per_s", |namespace| namespace.evictions_per_s, rounded)
+        .headed("EVICTIONS/S");
+    table
+        .numbers("refusals_per_s", |namespace| namespace.refusals_per_s, rounded)
         .headed("REFUSALS/S")
         .only_wide();
     table.finish()
@@ -94,19 +117,22 @@ pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
 
 /// The other regions and the servers of the old fleet, with what they have yet to be told.
 pub(super) fn remotes(remotes: &[RemoteReport]) -> TextTable {
-    let state = |it: &RemoteReport| if it.error.is_some() { "down" } else { "up" }.to_owned();
+    let state =
+        |remote: &RemoteReport| if remote.error.is_some() { "down" } else { "up" }.to_owned();
     let mut table = TableBuilder::new(remotes);
-    table.words("remote", |it| it.name.clone());
-    if remotes.iter().any(|it| it.server.is_some()) {
-        table.words("server", |it| it.server.clone());
+    table.words("remote", |remote| remote.name.clone());
+    if remotes.iter().any(|remote| remote.server.is_some()) {
+        table.words("server", |remote| remote.server.clone());
     }
     table.words("state", state);
-    table.numbers("backlog", |it| it.backlog, thousands);
-    table.numbers("lag_s", |it| it.lag_s, latency).headed("LAG");
-    table.numbers("delivered", |it| it.delivered, thousands);
-    table.numbers("flushes", |it| it.flushes, thousands);
-    if remotes.iter().any(|it| it.server.is_none()) {
-        table.numbers("inbound_lag_s", |it| it.inbound_lag_s, latency).headed("INBOUND LAG");
+    table.numbers("backlog", |remote| remote.backlog, thousands);
+    table.numbers("lag_s", |remote| remote.lag_s, latency).headed("LAG");
+    table.numbers("delivered", |remote| remote.delivered, thousands);
+    table.numbers("flushes", |remote| remote.flushes, thousands);
+    if remotes.iter().any(|remote| remote.server.is_none()) {
+        table
+            .numbers("inbound_lag_s", |remote| remote.inbound_lag_s, latency)
+            .headed("INBOUND LAG");
     }
     table.finish()
 }
@@ -119,56 +145,58 @@ pub(crate) fn hit_ratio(traffic: &Traffic) -> Option<f64> {
 /// Keys with their requests and traffic.
 pub(crate) fn hot_keys(keys: &[HotKey]) -> TextTable {
     let mut table = TableBuilder::new(keys);
-    table.numbers("requests_per_s", |it| it.requests_per_s, rounded).headed("REQUESTS/S");
-    let bytes_per_s = |it: &HotKey| it.bytes_per_s.round() as u64;
+    table.numbers("requests_per_s", |hot| hot.requests_per_s, rounded).headed("REQUESTS/S");
+    let bytes_per_s = |hot: &HotKey| hot.bytes_per_s.round() as u64;
     table.numbers("bytes_per_s", bytes_per_s, binary_bytes).headed("BYTES/S");
-    let mirrored = |it: &HotKey| {
-        (it.mirror_reads_per_s > 0.0).then(|| it.mirror_reads_per_s / it.requests_per_s)
+    let mirrored = |hot: &HotKey| {
+        (hot.mirror_reads_per_s > 0.0).then(|| hot.mirror_reads_per_s / hot.requests_per_s)
     };
     table.numbers("mirrored", mirrored, percent);
-    table.cells("key", |it| Cell::key(&it.key));
+    table.cells("key", |hot| Cell::key(&hot.key));
     table.finish()
 }
 
 /// Keys with the length of their values.
 pub(super) fn large_keys(keys: &[LargeKey]) -> TextTable {
     let mut table = TableBuilder::new(keys);
-    table.numbers("bytes", |it| it.bytes, binary_bytes).headed("VALUE SIZE");
-    table.cells("key", |it| Cell::key(&it.key));
+    table.numbers("bytes", |large| large.bytes, binary_bytes).headed("VALUE SIZE");
+    table.cells("key", |large| Cell::key(&large.key));
     table.finish()
 }
 
 /// Key prefixes with their reads and hit ratios.
 pub(crate) fn prefixes(prefixes: &[KeyPrefix]) -> TextTable {
-    let hit_ratio = |it: &KeyPrefix| (it.reads_per_s > 0.0).then(|| it.hits_per_s / it.reads_per_s);
+    let hit_ratio = |prefix: &KeyPrefix| {
+        (prefix.reads_per_s > 0.0).then(|| prefix.hits_per_s / prefix.reads_per_s)
+    };
     let mut table = TableBuilder::new(prefixes);
-    table.numbers("reads_per_s", |it| it.reads_per_s, rounded).headed("READS/S");
+    table.numbers("reads_per_s", |prefix| prefix.reads_per_s, rounded).headed("READS/S");
     table.numbers("hit_ratio", hit_ratio, percent);
     table.numbers("writes_per_s", |prefix| prefix.writes_per_s, rounded).headed("WRITES/S");
-    table.cells("prefix", |it| Cell::key(&it.prefix));
+    table.cells("prefix", |prefix| Cell::key(&prefix.prefix));
     table.finish()
 }
 
 /// Slow requests with the time that each part took.
 pub(crate) fn slow_requests(requests: &[SlowRequest]) -> TextTable {
     let mut table = TableBuilder::new(requests);
-    table.words("time", |it| date_and_time(it.time_ms));
-    table.words("node", |it| it.node.clone());
-    table.words("client", |it| it.client.clone()).optional(2);
-    table.numbers("total_s", |it| it.total_s, latency).headed("TOTAL");
+    table.words("time", |request| date_and_time(request.time_ms));
+    table.words("node", |request| request.node.clone());
+    table.words("client", |request| request.client.clone()).optional(2);
+    table.numbers("total_s", |request| request.total_s, latency).headed("TOTAL");
     table
-        .cells("longest_part", |it| Cell::drawing(longest_part(it)))
+        .cells("longest_part", |request| Cell::drawing(longest_part(request)))
         .headed("MOSTLY SPENT")
         .only_drawn();
-    table.numbers("queue_s", |it| it.queue_s, latency).headed("QUEUE").only_wide();
-    table.numbers("lock_s", |it| it.lock_s, latency).headed("LOCK").only_wide();
-    table.numbers("execute_s", |it| it.execute_s, latency).headed("EXECUTE").only_wide();
-    table.numbers("primary_s", |it| it.primary_s, latency).headed("PRIMARY").only_wide();
-    table.numbers("copies_s", |it| it.copies_s, latency).headed("REPLICAS").only_wide();
-    table.words("waited_for", |it| it.waited_for.clone()).only_wide();
-    table.numbers("batch", |it| it.batch, thousands).only_wide();
-    table.words("command", |it| it.command.clone());
-    table.cells("key", |it| Cell::key(&it.key));
+    table.numbers("queue_s", |request| request.queue_s, latency).headed("QUEUE").only_wide();
+    table.numbers("lock_s", |request| request.lock_s, latency).headed("LOCK").only_wide();
+    table.numbers("execute_s", |request| request.execute_s, latency).headed("EXECUTE").only_wide();
+    table.numbers("primary_s", |request| request.primary_s, latency).headed("PRIMARY").only_wide();
+    table.numbers("copies_s", |request| request.copies_s, latency).headed("REPLICAS").only_wide();
+    table.words("waited_for", |request| request.waited_for.clone()).only_wide();
+    table.numbers("batch", |request| request.batch, thousands).only_wide();
+    table.words("command", |request| request.command.clone());
+    table.cells("key", |request| Cell::key(&request.key));
     table.finish()
 }
 
@@ -220,10 +248,10 @@ pub(crate) fn misses(misses: &Misses) -> TextTable {
 /// Events with their time, level and node.
 pub(crate) fn events(events: &[Event]) -> TextTable {
     let mut table = TableBuilder::new(events);
-    table.words("time", |it| date_and_time(it.time_ms));
-    table.words("level", |it| level_name(it.level).to_owned());
-    table.words("node", |it| it.node.clone());
-    table.words("message", |it| it.message.clone());
+    table.words("time", |event| date_and_time(event.time_ms));
+    table.words("level", |event| level_name(event.level).to_owned());
+    table.words("node", |event| event.node.clone());
+    table.words("message", |event| event.message.clone());
     table.finish()
 }
 

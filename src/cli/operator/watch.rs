@@ -52,7 +52,8 @@ pub(crate) fn watch(args: &WatchArgs) -> Result<Exit, CliError> {
             Ok(report) => {
                 let mut events = seen.take_new(&report.lists.events);
                 events.retain(|event| event.level >= args.level.into());
-                match events.iter().try_for_each(|it| writeln!(io::stdout(), "{}", line(it))) {
+                match events.iter().try_for_each(|event| writeln!(io::stdout(), "{}", line(event)))
+                {
                     Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(Exit::Ok),
                     written => written.map_err(CliError::output)?,
                 }

@@ -215,14 +215,16 @@ fn shown(key: &[u8]) -> String {
 fn table(found: &[Found]) -> TextTable {
     let joined = |words: Vec<&str>| (!words.is_empty()).then(|| words.join(" "));
     let mut table = TableBuilder::new(found);
-    table.words("key", |it| it.key.clone());
-    table.words("hash", |it| it.hash.clone());
-    table.numbers("slot", |it| u64::from(it.slot), thousands);
-    table.words("primary", |it| it.owners[0].node.clone());
-    table.words("other_owners", |it| {
-        joined(it.owners[1..].iter().map(|owner| &*owner.node).collect())
+    table.words("key", |found| found.key.clone());
+    table.words("hash", |found| found.hash.clone());
+    table.numbers("slot", |found| u64::from(found.slot), thousands);
+    table.words("primary", |found| found.owners[0].node.clone());
+    table.words("other_owners", |found| {
+        joined(found.owners[1..].iter().map(|owner| &*owner.node).collect())
     });
-    let zones = |it: &Found| joined(it.owners.iter().filter_map(|it| it.zone.as_deref()).collect());
+    let zones = |found: &Found| {
+        joined(found.owners.iter().filter_map(|owner| owner.zone.as_deref()).collect())
+    };
     table.words("zones", zones).only_wide();
     table.finish()
 }

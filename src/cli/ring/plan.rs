@@ -250,25 +250,27 @@ impl<'a> Plan<'a> {
     fn nodes_table(&self, members: &[&NamedNode]) -> TextTable {
         let before = &self.before;
         let after = &self.after;
-        let primaries = |side: &Side, it: &NamedNode| side.share(&it.name, |load| load.primaries);
-        let copies = |side: &Side, it: &NamedNode| side.share(&it.name, |load| load.copies);
-        let slots =
-            |sums: &BTreeMap<&str, u64>, it: &NamedNode| sums.get(&*it.name).copied().unwrap_or(0);
+        let primaries =
+            |side: &Side, node: &NamedNode| side.share(&node.name, |load| load.primaries);
+        let copies = |side: &Side, node: &NamedNode| side.share(&node.name, |load| load.copies);
+        let slots = |sums: &BTreeMap<&str, u64>, node: &NamedNode| {
+            sums.get(&*node.name).copied().unwrap_or(0)
+        };
         let fetched = self.slots_by(|pair| pair.target);
         let sent = self.slots_by(|pair| pair.source);
         let mut table = TableBuilder::new(members);
-        table.words("node", |it| it.name.clone());
-        table.words("zone", |it| it.zone.clone());
-        table.words("change", |it| self.change(&it.name));
-        table.numbers("weight", |it| u64::from(it.weight), thousands);
-        table.numbers("primaries_before", |it| primaries(before, it), percent);
-        table.numbers("primaries_after", |it| primaries(after, it), percent).headed("AFTER");
-        table.numbers("copies_before", |it| copies(before, it), percent);
-        table.numbers("copies_after", |it| copies(after, it), percent).headed("AFTER");
-        let ratio = |it: &&NamedNode| Some(after.loads.get(&*it.name)?.1.copies_ratio());
+        table.words("node", |node| node.name.clone());
+        table.words("zone", |node| node.zone.clone());
+        table.words("change", |node| self.change(&node.name));
+        table.numbers("weight", |node| u64::from(node.weight), thousands);
+        table.numbers("primaries_before", |node| primaries(before, node), percent);
+        table.numbers("primaries_after", |node| primaries(after, node), percent).headed("AFTER");
+        table.numbers("copies_before", |node| copies(before, node), percent);
+        table.numbers("copies_after", |node| copies(after, node), percent).headed("AFTER");
+        let ratio = |node: &&NamedNode| Some(after.loads.get(&*node.name)?.1.copies_ratio());
         table.numbers("copies_ratio_after", ratio, thousandths).headed("VS FAIR");
-        table.numbers("slots_fetched", |it| slots(&fetched, it), thousands).headed("FETCHES");
-        table.numbers("slots_sent", |it| slots(&sent, it), thousands).headed("SENDS");
+        table.numbers("slots_fetched", |node| slots(&fetched, node), thousands).headed("FETCHES");
+        table.numbers("slots_sent", |node| slots(&sent, node), thousands).headed("SENDS");
         table.finish()
     }
 

@@ -46,7 +46,8 @@ fn entries(listen: &[String]) -> impl Iterator<Item = &str> {
 
 /// One warning for each address that memcached would restrict to a single protocol.
 pub(super) fn warnings(listen: &[String]) -> impl Iterator<Item = String> {
-    let is_restricted = |it: &&str| it.contains("proto[ascii]") || it.contains("proto[binary]");
+    let is_restricted =
+        |address: &&str| address.contains("proto[ascii]") || address.contains("proto[binary]");
     entries(listen).filter(is_restricted).map(|entry| {
         format!("warning: ignoring the protocol in -l {entry}; -B sets it for all addresses")
     })
@@ -100,7 +101,9 @@ pub(super) fn names_a_port(listen: &[String]) -> bool {
 }
 
 fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, CliError> {
-    if let Some(rest) = text.strip_prefix('*').filter(|it| it.is_empty() || it.starts_with(':')) {
+    if let Some(rest) =
+        text.strip_prefix('*').filter(|rest| rest.is_empty() || rest.starts_with(':'))
+    {
         return resolve(&format!("0.0.0.0{rest}"), port);
     }
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);

@@ -114,7 +114,8 @@ impl ServePlan {
             warnings.push(NO_SEED.to_owned());
         }
         let secret_file = secret_source::secret_file(args.cluster.secret_file.as_deref());
-        let secret_file = secret_file.zip(secret).and_then(|(path, it)| SecretFile::new(path, it));
+        let secret_file =
+            secret_file.zip(secret).and_then(|(path, keyring)| SecretFile::new(path, keyring));
         Ok(Self { config, admin, no_peers, secret_file, warnings, remarks })
     }
 }

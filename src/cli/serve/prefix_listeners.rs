@@ -52,7 +52,7 @@ fn resolve(
     }
     if found
         .iter()
-        .any(|at| at.address.port() != 0 && main.iter().any(|it| it.address == at.address))
+        .any(|at| at.address.port() != 0 && main.iter().any(|other| other.address == at.address))
     {
         return Err("that is the port for all keys; choose another one");
     }

@@ -113,9 +113,12 @@ impl Signals {
             let mut stop = Stop::Graceful;
             let mut handing_over = handing_over;
             let mut leaving = None;
-            let on_sigterm = handing_over.as_ref().map_or(HandOverScope::Stop, |it| it.on_sigterm);
-            let (grace, keeps_memory) =
-                handing_over.as_ref().map(|it| (it.grace, it.keeps_memory)).unwrap_or_default();
+            let on_sigterm =
+                handing_over.as_ref().map_or(HandOverScope::Stop, |hand_over| hand_over.on_sigterm);
+            let (grace, keeps_memory) = handing_over
+                .as_ref()
+                .map(|hand_over| (hand_over.grace, hand_over.keeps_memory))
+                .unwrap_or_default();
             loop {
                 let departure = tokio::select! {
                     _ = interrupt.recv() => Some(received("SIGINT", HandOverScope::Stop)),
@@ -137,10 +140,10 @@ impl Signals {
                 if departure.is_some() {
                     manager.stopping();
                 }
-                if let Some((departure, it)) = departure.zip(handing_over.take()) {
-                    it.draining.begin(departure);
+                if let Some((departure, hand_over)) = departure.zip(handing_over.take()) {
+                    hand_over.draining.begin(departure);
                     // A single node has no other to hand over to, and stops like any other server.
-                    if it.draining.outcome() != Some(DrainOutcome::Alone) {
+                    if hand_over.draining.outcome() != Some(DrainOutcome::Alone) {
                         match departure {
                             HandOverScope::Stop => info!(
                                 "shutting down: handing over data that no other node has. Signal \
@@ -150,12 +153,16 @@ impl Signals {
                                 info!("draining: handing over all keys. Signal again to skip this");
                             }
                         }
-                        leaving = Some(RunningHandOver::new(it.draining, it.node, it.timeout));
+                        leaving = Some(RunningHandOver::new(
+                            hand_over.draining,
+                            hand_over.node,
+                            hand_over.timeout,
+                        ));
                         continue;
                     }
                 }
-                if let Some(it) = leaving.take() {
-                    it.give_up();
+                if let Some(running) = leaving.take() {
+                    running.give_up();
                 }
                 // The line comes first: an idle node may end before this thread runs again.
                 match stop {

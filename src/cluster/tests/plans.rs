@@ -46,7 +46,7 @@ prop_compose! {
         };
         // If a side would be empty, it gets all nodes.
         let side = |excluded: u8, copies: u8| {
-            let is_present = |it: &(&u64, &(u64, u32, u8, u8))| it.1.2 != excluded;
+            let is_present = |node: &(&u64, &(u64, u32, u8, u8))| node.1.2 != excluded;
             let mut present: Vec<Node> = nodes.iter().filter(is_present).map(node).collect();
             if present.is_empty() {
                 present = nodes.iter().map(node).collect();
@@ -78,24 +78,24 @@ fn damaged(
         plan
     };
     let which = which % plan.moves.len();
-    let it = &plan.moves[which];
+    let chosen = &plan.moves[which];
     let old_nodes = change.before.nodes().iter().map(|node| node.id);
     let unknown = NodeId(1000);
     let dead = old_nodes.filter(|&node| change.sources()(node) == SlotSource::Down);
-    let holder = change.before.slot_owners(it.slots.start);
+    let holder = change.before.slot_owners(chosen.slots.start);
     let holder =
-        holder.iter().map(|owner| change.before.node(owner).id).find(|&id| id != it.source);
+        holder.iter().map(|owner| change.before.node(owner).id).find(|&id| id != chosen.source);
     let mut damaged = vec![
         ("a move is dropped", with(&|moves| _ = moves.remove(which))),
-        ("a move is duplicated", with(&|moves| moves.push(it.clone()))),
+        ("a move is duplicated", with(&|moves| moves.push(chosen.clone()))),
         ("a move is cut short", with(&|moves| moves[which].slots.end -= 1)),
         ("a move covers too many slots", with(&|moves| moves[which].slots.end += 1)),
         ("the source is unknown", with(&|moves| moves[which].source = unknown)),
         ("the target is unknown", with(&|moves| moves[which].target = unknown)),
-        ("the target is the source", with(&|moves| moves[which].target = it.source)),
+        ("the target is the source", with(&|moves| moves[which].target = chosen.source)),
         (
             "moved slots are listed as lost",
-            TransferPlan { lost: vec![it.slots.clone()], ..plan.clone() },
+            TransferPlan { lost: vec![chosen.slots.clone()], ..plan.clone() },
         ),
     ];
     for dead in dead {
@@ -106,7 +106,7 @@ fn damaged(
             "the target already has the slots",
             with(&|moves| moves[which].target = holder),
         ));
-        let duplicate = Move { source: holder, ..it.clone() };
+        let duplicate = Move { source: holder, ..chosen.clone() };
         damaged.push((
             "a second source sends the same slots",
             with(&|moves| moves.push(duplicate.clone())),

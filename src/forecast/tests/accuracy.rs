@@ -55,7 +55,9 @@ impl ZipfLoad {
         let before = trial.simulator.counts(NamespaceId::DEFAULT).misses;
         trial.run(SECONDS / 2);
         let after = trial.simulator.counts(NamespaceId::DEFAULT).misses;
-        let misses = |it: SizingScenario| (after[it as usize] - before[it as usize]) as f64;
+        let misses = |scenario: SizingScenario| {
+            (after[scenario as usize] - before[scenario as usize]) as f64
+        };
         let [now, half, twice] = trial.hits.map(|hits| 100.0 * hits / trial.reads);
         assert!(twice - half > 4.0, "memory has to matter: {half:.1}% to {twice:.1}%");
         for (scenario, real) in

@@ -59,7 +59,8 @@ impl Replay {
 fn each_scenario_holds_what_its_memory_and_copies_allow() {
     let mut replay = Replay::new(4, "");
     replay.play(Write, "k", 2000);
-    let [held @ .., hot, one] = SizingScenario::ALL.map(|it| replay.held(it, "k", 2000));
+    let [held @ .., hot, one] =
+        SizingScenario::ALL.map(|scenario| replay.held(scenario, "k", 2000));
     assert_eq!((held, one), ([500, 625, 375, 1004, 247, 500], 1000));
     assert_eq!(hot.abs_diff(1000 - 10 * ringcached_namespace::HOT_REPLICA_PERCENT) / 10, 0);
 }
@@ -68,7 +69,7 @@ fn each_scenario_holds_what_its_memory_and_copies_allow() {
 fn a_second_node_only_adds_a_copy() {
     let mut replay = Replay::new(1, "");
     replay.play(Write, "k", 2000);
-    assert_eq!([Current, OneMoreNode].map(|it| replay.held(it, "k", 2000)), [1000; 2]);
+    assert_eq!([Current, OneMoreNode].map(|scenario| replay.held(scenario, "k", 2000)), [1000; 2]);
 }
 
 #[test]
@@ -85,7 +86,10 @@ fn namespaces_keep_their_minimum_and_their_maximum() {
     for prefix in ["a", "b", "c"] {
         replay.play(Write, prefix, 300);
     }
-    assert_eq!([Current, TwiceTheMemory].map(|it| replay.held(it, "b", 300)), [117, 235]);
+    assert_eq!(
+        [Current, TwiceTheMemory].map(|scenario| replay.held(scenario, "b", 300)),
+        [117, 235]
+    );
     replay.play(Write, "k", 2000);
     assert_eq!(replay.held(Current, "a", 300), 209);
     assert_eq!([10, 300].map(|keys| replay.held(Current, "c", keys)), [10, 10]);
@@ -113,7 +117,7 @@ fn more_memory_does_not_keep_what_is_deleted_flushed_or_expired() {
     replay.left_s = 3;
     replay.play(Touch, "touched", 1);
     replay.play(Write, "expired", 1);
-    assert_eq!(prefixes.map(|it| replay.held(TwiceTheMemory, it, 1)), [1, 0, 0, 0, 0, 0]);
+    assert_eq!(prefixes.map(|prefix| replay.held(TwiceTheMemory, prefix, 1)), [1, 0, 0, 0, 0, 0]);
 }
 
 #[test]
@@ -125,7 +129,10 @@ fn a_refill_does_not_prolong_an_item_that_a_larger_cache_still_has() {
     replay.play(Write, "k", 1);
     replay.wait(3);
     replay.play(Hit, "k", 1);
-    assert_eq!([Current, TwiceTheMemory].map(|it| replay.counts("k").misses[it as usize]), [1, 1]);
+    assert_eq!(
+        [Current, TwiceTheMemory].map(|scenario| replay.counts("k").misses[scenario as usize]),
+        [1, 1]
+    );
 }
 
 #[test]
@@ -140,7 +147,7 @@ fn a_refill_may_overtake_its_miss() {
         replay.counts("k").misses
     });
     assert_eq!(in_order, overtaken);
-    assert_eq!([Current, TwiceTheMemory].map(|it| in_order[it as usize]), [100, 0]);
+    assert_eq!([Current, TwiceTheMemory].map(|scenario| in_order[scenario as usize]), [100, 0]);
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl KeyBucket {
     }
 
     fn parse(number: &str) -> Option<Self> {
-        number.parse().ok().filter(|&it| (it as usize) < Self::COUNT).map(Self)
+        number.parse().ok().filter(|&number| (number as usize) < Self::COUNT).map(Self)
     }
 
     /// The number of the bucket, below [`KeyBucket::COUNT`].

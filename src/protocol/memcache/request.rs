@@ -141,8 +141,8 @@ impl<'a> ItemRequest<'a> {
         let key = self.key();
         match &self.command {
             ItemCommand::Text(command) => translate::text(command, key, value, now, take),
-            ItemCommand::Binary(it) => {
-                take(&mut translate::binary(it, key, value, now), &mut it.reply_format())
+            ItemCommand::Binary(command) => {
+                take(&mut translate::binary(command, key, value, now), &mut command.reply_format())
             }
         }
     }

@@ -75,7 +75,9 @@ impl ClusterReport {
 
     /// The name and the report of each member that has sent one.
     fn reports(&self) -> impl Iterator<Item = (&str, &NodeReport)> {
-        self.members.iter().filter_map(|it| Some((it.display_name(), it.report.as_ref()?)))
+        self.members
+            .iter()
+            .filter_map(|member| Some((member.display_name(), member.report.as_ref()?)))
     }
 
     fn names_reporting(&self, is_meant: impl Fn(&NodeReport) -> bool) -> Vec<&str> {
@@ -138,7 +140,8 @@ impl ClusterReport {
             )));
         }
         // A phase rightly takes as long as there is data to move.
-        let has_reason = self.reports().any(|(_, it)| it.moves_keys || it.transfers_paused);
+        let has_reason =
+            self.reports().any(|(_, report)| report.moves_keys || report.transfers_paused);
         let awaited: Vec<&str> = ring.waits_for.iter().map(String::as_str).collect();
         if !awaited.is_empty() && !has_reason {
             let message = format!(
@@ -266,9 +269,13 @@ impl ClusterReport {
     /// Clocks are compared through messages, so a node that sends or reads them late only seems to
     /// have a wrong one.
     fn wrong_clocks(&self) -> impl Iterator<Item = Problem> {
-        let is_prompt = |it: &MemberReport| it.report.is_some() && it.state != MemberState::Slow;
+        let is_prompt =
+            |member: &MemberReport| member.report.is_some() && member.state != MemberState::Slow;
         let can_judge = self.reporter().is_some_and(is_prompt);
-        self.members.iter().filter(move |it| can_judge && is_prompt(it)).filter_map(wrong_clock)
+        self.members
+            .iter()
+            .filter(move |member| can_judge && is_prompt(member))
+            .filter_map(wrong_clock)
     }
 
     /// The certificate that expires first, if that is soon.
@@ -306,7 +313,8 @@ impl ClusterReport {
 }
 
 fn wrong_clock(member: &MemberReport) -> Option<Problem> {
-    let ahead_s = member.clock_ahead_s.filter(|it| it.abs() * 1000.0 >= CLOCK_OFF_MS as f64)?;
+    let ahead_s =
+        member.clock_ahead_s.filter(|ahead_s| ahead_s.abs() * 1000.0 >= CLOCK_OFF_MS as f64)?;
     let name = member.display_name();
     let way = if ahead_s > 0.0 { "ahead" } else { "behind" };
     let off = span(ahead_s.abs().round());

@@ -17,8 +17,9 @@ impl ClusterReport {
     }
 
     fn too_small_for_minimums(&self) -> Option<Problem> {
-        let names =
-            self.names_reporting(|node| node.namespaces.iter().any(|it| it.shortfall_bytes > 0));
+        let names = self.names_reporting(|node| {
+            node.namespaces.iter().any(|namespace| namespace.shortfall_bytes > 0)
+        });
         let message = format!(
             "{} {} too little memory for the minimums of all namespaces, so each gets less than it asks \
              for: raise -m, or lower a minimum",

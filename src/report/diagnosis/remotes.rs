@@ -19,8 +19,8 @@ impl ClusterReport {
     }
 
     fn missing_remote(&self, remote: &RemoteReport) -> Option<Problem> {
-        let lacking =
-            self.names_reporting(|report| !report.remotes.iter().any(|it| it.is_about(remote)));
+        let lacking = self
+            .names_reporting(|report| !report.remotes.iter().any(|known| known.is_about(remote)));
         let message = format!(
             "{} {} not pass changes on to {}: give all nodes the same config file, and reload them",
             listed(&lacking),

@@ -8,7 +8,9 @@ impl ClusterReport {
     pub(super) fn unfinished_rotation(&self) -> Option<Problem> {
         let up = || self.members.iter().filter(|member| !member.is_down() && member.name.is_some());
         let mut by_new_secret: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (member, rotation) in up().filter_map(|it| Some((it, it.rotation.as_ref()?))) {
+        for (member, rotation) in
+            up().filter_map(|member| Some((member, member.rotation.as_ref()?)))
+        {
             by_new_secret.entry(&rotation.new_secret).or_default().push(member.display_name());
         }
         if by_new_secret.len() > 1 {
@@ -19,7 +21,9 @@ impl ClusterReport {
             )));
         }
         let at = |step: Option<RotationStep>| -> Vec<&str> {
-            let is_at = |member: &&MemberReport| member.rotation.as_ref().map(|it| it.step) == step;
+            let is_at = |member: &&MemberReport| {
+                member.rotation.as_ref().map(|rotation| rotation.step) == step
+            };
             up().filter(is_at).map(MemberReport::display_name).collect()
         };
         let single = at(None);

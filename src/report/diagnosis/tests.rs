@@ -64,86 +64,92 @@ fn expect(
 #[test]
 fn a_healthy_cluster_has_no_notices() {
     assert_eq!(expect(Healthy, &[], |_| ()), [MemberState::Serving; 3]);
-    expect(Healthy, &[], |it| it.members.iter_mut().for_each(|it| it.zone = Some("x".into())));
-    expect(Healthy, &[], |it| {
-        it.copies = 1;
-        it.members.truncate(1);
+    expect(Healthy, &[], |cluster| {
+        cluster.members.iter_mut().for_each(|member| member.zone = Some("x".into()))
+    });
+    expect(Healthy, &[], |cluster| {
+        cluster.copies = 1;
+        cluster.members.truncate(1);
     });
 }
 
 #[test]
 fn a_lone_node_asks_for_another_only_if_other_machines_can_join_it() {
-    expect(Healthy, &["each key has only 1 of 2 copies"], |it| it.members.truncate(1));
-    expect(Healthy, &[], |it| {
-        it.members.truncate(1);
-        it.members[0].peer = Some("127.0.0.1:7946".to_owned());
+    expect(Healthy, &["each key has only 1 of 2 copies"], |cluster| cluster.members.truncate(1));
+    expect(Healthy, &[], |cluster| {
+        cluster.members.truncate(1);
+        cluster.members[0].peer = Some("127.0.0.1:7946".to_owned());
     });
 }
 
 #[test]
 fn a_join_is_no_problem() {
-    expect(Rebalancing, &[], |it| ring(it).phase = "fill".to_owned());
-    expect(Rebalancing, &[], |it| {
-        it.members[2] = MemberReport { report: None, ..member("c", "alive", "joining") };
+    expect(Rebalancing, &[], |cluster| ring(cluster).phase = "fill".to_owned());
+    expect(Rebalancing, &[], |cluster| {
+        cluster.members[2] = MemberReport { report: None, ..member("c", "alive", "joining") };
     });
-    expect(Rebalancing, &[], |it| {
-        it.members[2].stale_slots = 9;
-        ring(it).slots_with_too_few_copies = 500;
+    expect(Rebalancing, &[], |cluster| {
+        cluster.members[2].stale_slots = 9;
+        ring(cluster).slots_with_too_few_copies = 500;
     });
 }
 
 #[test]
 fn a_long_ring_change_is_a_problem_only_if_nothing_moves() {
-    let waits = |it: &mut ClusterReport| {
-        ring(it).phase = "fill".to_owned();
-        ring(it).waits_for = vec!["b".to_owned()];
+    let waits = |cluster: &mut ClusterReport| {
+        ring(cluster).phase = "fill".to_owned();
+        ring(cluster).waits_for = vec!["b".to_owned()];
     };
     expect(Degraded, &["rebalancing is stuck waiting for b"], waits);
-    expect(Rebalancing, &[], |it| {
-        waits(it);
-        report(it, 1).moves_keys = true;
+    expect(Rebalancing, &[], |cluster| {
+        waits(cluster);
+        report(cluster, 1).moves_keys = true;
     });
 }
 
 #[test]
 fn a_planned_stop_is_no_failure() {
     let stopped = MemberReport { stopped: true, ..member("c", "down", "joining") };
-    let states = expect(Rebalancing, &["c was stopped"], |it| {
-        it.members[2] = stopped.clone();
-        ring(it).slots_with_too_few_copies = 670;
+    let states = expect(Rebalancing, &["c was stopped"], |cluster| {
+        cluster.members[2] = stopped.clone();
+        ring(cluster).slots_with_too_few_copies = 670;
     });
     assert_eq!(states[2], MemberState::Stopped);
     for gone in [stopped, member("c", "down", "leaving")] {
         let left = MemberReport { copies_share: Some(0.0), ..gone };
-        assert_eq!(expect(Healthy, &[], |it| it.members[2] = left)[2], MemberState::Left);
+        assert_eq!(expect(Healthy, &[], |cluster| cluster.members[2] = left)[2], MemberState::Left);
     }
 }
 
 #[test]
 fn a_planned_stop_does_not_hide_a_failure() {
-    expect(Degraded, &["b is down", "67% of keys have too few copies", "c was stopped"], |it| {
-        it.members[1] = member("b", "down", "serving");
-        it.members[2] = MemberReport { stopped: true, ..member("c", "down", "joining") };
-        ring(it).slots_with_too_few_copies = 670;
-    });
+    expect(
+        Degraded,
+        &["b is down", "67% of keys have too few copies", "c was stopped"],
+        |cluster| {
+            cluster.members[1] = member("b", "down", "serving");
+            cluster.members[2] = MemberReport { stopped: true, ..member("c", "down", "joining") };
+            ring(cluster).slots_with_too_few_copies = 670;
+        },
+    );
 }
 
 #[test]
 fn a_dead_node_is_reported_even_after_its_keys_have_moved() {
     for phase in ["serving", "leaving"] {
         let dead = member("c", "down", phase);
-        expect(Degraded, &["c is down: restart it"], |it| it.members[2] = dead);
+        expect(Degraded, &["c is down: restart it"], |cluster| cluster.members[2] = dead);
     }
     let message = "c is down, and has been for 5 min: restart it, start a new node in its place, or \
                    run `ringcached dismiss c`";
-    let states = expect(Degraded, &[message], |it| {
-        it.members[2] = member("c", "down", "serving");
-        it.members[2].copies_share = Some(0.0);
-        it.members[2].down_for_s = Some(300.0);
+    let states = expect(Degraded, &[message], |cluster| {
+        cluster.members[2] = member("c", "down", "serving");
+        cluster.members[2].copies_share = Some(0.0);
+        cluster.members[2].down_for_s = Some(300.0);
     });
     assert_eq!(states[2], MemberState::Down);
-    expect(Degraded, &["c, c, c, c, c and 3 others are down: restart them"], |it| {
-        it.members = vec![member("c", "down", "serving"); 8];
+    expect(Degraded, &["c, c, c, c, c and 3 others are down: restart them"], |cluster| {
+        cluster.members = vec![member("c", "down", "serving"); 8];
     });
 }
 
@@ -160,56 +166,56 @@ fn a_node_that_is_down_is_shown_with_the_time_that_it_has_left() {
 
 #[test]
 fn a_stalling_node_is_the_only_one_blamed() {
-    let states = expect(Degraded, &["c is slow: stalled for 50% of the last 10 s"], |it| {
-        it.traffic.p99_s = Some(0.4);
-        report(it, 0).silent_peers = vec!["b".to_owned()];
-        report(it, 2).silent_peers = vec!["a".to_owned(), "b".to_owned()];
-        report(it, 2).stalled_share = 0.5;
-        it.members[2].clock_ahead_s = Some(-3.0);
+    let states = expect(Degraded, &["c is slow: stalled for 50% of the last 10 s"], |cluster| {
+        cluster.traffic.p99_s = Some(0.4);
+        report(cluster, 0).silent_peers = vec!["b".to_owned()];
+        report(cluster, 2).silent_peers = vec!["a".to_owned(), "b".to_owned()];
+        report(cluster, 2).stalled_share = 0.5;
+        cluster.members[2].clock_ahead_s = Some(-3.0);
     });
     assert_eq!(states, [MemberState::Serving, MemberState::Serving, MemberState::Slow]);
-    expect(Healthy, &[], |it| report(it, 2).stalled_share = 0.1);
-    expect(Degraded, &["b and c are slow: stalled for at least 30%"], |it| {
-        report(it, 1).stalled_share = 0.4;
-        report(it, 2).stalled_share = 0.3;
+    expect(Healthy, &[], |cluster| report(cluster, 2).stalled_share = 0.1);
+    expect(Degraded, &["b and c are slow: stalled for at least 30%"], |cluster| {
+        report(cluster, 1).stalled_share = 0.4;
+        report(cluster, 2).stalled_share = 0.3;
     });
 }
 
 #[test]
 fn a_node_in_trouble_does_not_blame_the_others() {
-    expect(Degraded, &["a is slow"], |it| {
-        report(it, 0).stalled_share = 0.5;
-        it.members[1].report = None;
-        it.members[2].health = "suspect".to_owned();
+    expect(Degraded, &["a is slow"], |cluster| {
+        report(cluster, 0).stalled_share = 0.5;
+        cluster.members[1].report = None;
+        cluster.members[2].health = "suspect".to_owned();
     });
-    expect(Degraded, &["a cannot do its work: it hangs"], |it| {
-        it.members[0].impairment = Some("it hangs".to_owned());
-        it.members[1..].iter_mut().for_each(|it| it.unreachable = true);
+    expect(Degraded, &["a cannot do its work: it hangs"], |cluster| {
+        cluster.members[0].impairment = Some("it hangs".to_owned());
+        cluster.members[1..].iter_mut().for_each(|member| member.unreachable = true);
     });
 }
 
 #[test]
 fn a_silent_node_is_blamed_instead_of_those_that_wait_for_it() {
-    let states = expect(Degraded, &["c is not responding"], |it| {
-        report(it, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
-        it.members[2].report = None;
+    let states = expect(Degraded, &["c is not responding"], |cluster| {
+        report(cluster, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
+        cluster.members[2].report = None;
     });
     assert_eq!(states[2], MemberState::Suspect);
 }
 
 #[test]
 fn without_better_evidence_the_most_complaints_decide() {
-    expect(Degraded, &["c is slow: requests from a and b are timing out"], |it| {
-        report(it, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
-        report(it, 1).silent_peers = vec!["c".to_owned()];
+    expect(Degraded, &["c is slow: requests from a and b are timing out"], |cluster| {
+        report(cluster, 0).silent_peers = vec!["b".to_owned(), "c".to_owned()];
+        report(cluster, 1).silent_peers = vec!["c".to_owned()];
     });
 }
 
 #[test]
 fn a_slow_network_is_blamed_on_the_node_that_is_far_from_all_others() {
     let round_trips = |all: [f64; 3]| {
-        move |it: &mut ClusterReport| {
-            (0..3).for_each(|at| report(it, at).nearest_round_trip_s = Some(all[at]));
+        move |cluster: &mut ClusterReport| {
+            (0..3).for_each(|at| report(cluster, at).nearest_round_trip_s = Some(all[at]));
         }
     };
     let message = "c is slow: a round trip to the nearest node takes 200 ms";
@@ -220,33 +226,40 @@ fn a_slow_network_is_blamed_on_the_node_that_is_far_from_all_others() {
 
 #[test]
 fn a_node_that_cannot_do_its_work_is_named() {
-    expect(Degraded, &["b is down: it withdrew because it hangs"], |it| {
-        it.members[1] = member("b", "down", "joining");
-        it.members[1].impairment = Some("it hangs".to_owned());
+    expect(Degraded, &["b is down: it withdrew because it hangs"], |cluster| {
+        cluster.members[1] = member("b", "down", "joining");
+        cluster.members[1].impairment = Some("it hangs".to_owned());
     });
-    expect(Degraded, &["a, b and c cannot do their work. Each reports that it starves"], |it| {
-        it.members.iter_mut().for_each(|it| it.impairment = Some("it starves".to_owned()));
-    });
+    expect(
+        Degraded,
+        &["a, b and c cannot do their work. Each reports that it starves"],
+        |cluster| {
+            cluster
+                .members
+                .iter_mut()
+                .for_each(|member| member.impairment = Some("it starves".to_owned()));
+        },
+    );
 }
 
 #[test]
 fn failures_are_rated_by_what_clients_notice() {
-    expect(Degraded, &["50% of keys have too few copies"], |it| {
-        ring(it).slots_with_too_few_copies = 500;
+    expect(Degraded, &["50% of keys have too few copies"], |cluster| {
+        ring(cluster).slots_with_too_few_copies = 500;
     });
-    expect(Critical, &["less than 1% of keys have no live copy"], |it| {
-        ring(it).slots_with_too_few_copies = 1;
-        ring(it).slots_without_copy = 1;
+    expect(Critical, &["less than 1% of keys have no live copy"], |cluster| {
+        ring(cluster).slots_with_too_few_copies = 1;
+        ring(cluster).slots_without_copy = 1;
     });
-    expect(Degraded, &["there is no link to b"], |it| it.members[1].unreachable = true);
-    expect(Degraded, &["b has a different --copies setting"], |it| {
-        it.members[1].incompatible = Some("b has a different --copies setting".to_owned());
-        it.members[1].report = None;
-        it.members[1].unreachable = true;
+    expect(Degraded, &["there is no link to b"], |cluster| cluster.members[1].unreachable = true);
+    expect(Degraded, &["b has a different --copies setting"], |cluster| {
+        cluster.members[1].incompatible = Some("b has a different --copies setting".to_owned());
+        cluster.members[1].report = None;
+        cluster.members[1].unreachable = true;
     });
-    expect(Critical, &["a rejects writes"], |it| report(it, 0).refuses_writes = true);
-    expect(Critical, &["a cannot join the cluster: x; y"], |it| {
-        report(it, 0).join_troubles = vec!["x".to_owned(), "y".to_owned()];
+    expect(Critical, &["a rejects writes"], |cluster| report(cluster, 0).refuses_writes = true);
+    expect(Critical, &["a cannot join the cluster: x; y"], |cluster| {
+        report(cluster, 0).join_troubles = vec!["x".to_owned(), "y".to_owned()];
     });
 }
 
@@ -375,11 +388,11 @@ fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
         (990, "10% of reads miss because the key was evicted at the maximum of bulk"),
         (500, "memory is full on a"),
     ] {
-        expect(Healthy, &[advice], |it| {
-            it.traffic.reads_per_s = 1000.0;
-            it.misses.evicted_per_s = 100.0;
-            report(it, 0).misses.evicted_per_s = 100.0;
-            it.namespaces = vec![crate::NamespaceReport {
+        expect(Healthy, &[advice], |cluster| {
+            cluster.traffic.reads_per_s = 1000.0;
+            cluster.misses.evicted_per_s = 100.0;
+            report(cluster, 0).misses.evicted_per_s = 100.0;
+            cluster.namespaces = vec![crate::NamespaceReport {
                 name: "bulk".to_owned(),
                 copies: "all".to_owned(),
                 max_bytes: Some(1000),
@@ -393,20 +406,22 @@ fn evictions_at_a_maximum_are_not_blamed_on_the_memory() {
 
 #[test]
 fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
-    expect(Healthy, &["memory is full on a: 10% of reads"], |it| {
-        it.traffic.reads_per_s = 1000.0;
-        it.misses.evicted_per_s = 100.0;
-        report(it, 0).misses.evicted_per_s = 100.0;
+    expect(Healthy, &["memory is full on a: 10% of reads"], |cluster| {
+        cluster.traffic.reads_per_s = 1000.0;
+        cluster.misses.evicted_per_s = 100.0;
+        report(cluster, 0).misses.evicted_per_s = 100.0;
     });
-    expect(Healthy, &["1% of requests take longer than 80 ms"], |it| it.traffic.p99_s = Some(0.08));
-    expect(Healthy, &[], |it| {
-        it.traffic.p99_s = Some(0.08);
-        it.members[1].round_trip_s = Some(0.07);
+    expect(Healthy, &["1% of requests take longer than 80 ms"], |cluster| {
+        cluster.traffic.p99_s = Some(0.08)
+    });
+    expect(Healthy, &[], |cluster| {
+        cluster.traffic.p99_s = Some(0.08);
+        cluster.members[1].round_trip_s = Some(0.07);
     });
     let hot = |requests_per_s: f64| {
-        move |it: &mut ClusterReport| {
-            report(it, 0).executed_per_s = 10_000.0;
-            it.lists.hot_keys =
+        move |cluster: &mut ClusterReport| {
+            report(cluster, 0).executed_per_s = 10_000.0;
+            cluster.lists.hot_keys =
                 vec![HotKey { key: "a%3Ab".into(), requests_per_s, ..HotKey::default() }];
         }
     };
@@ -435,9 +450,10 @@ fn dropped_and_hidden_items_are_named() {
 #[test]
 fn the_latest_flush_is_named_for_ten_minutes() {
     let flushes = |ago_s: [f64; 2]| {
-        move |it: &mut ClusterReport| {
+        move |cluster: &mut ClusterReport| {
             for (at, ago_s) in ago_s.into_iter().enumerate() {
-                report(it, at).last_flush = Some(FlushReport { ago_s, client: "x:1".to_owned() });
+                report(cluster, at).last_flush =
+                    Some(FlushReport { ago_s, client: "x:1".to_owned() });
             }
         }
     };
@@ -452,27 +468,35 @@ fn the_latest_flush_is_named_for_ten_minutes() {
 
 #[test]
 fn chores_leave_the_cluster_healthy() {
-    expect(Healthy, &["each key has only 1 of 2 copies"], |it| it.members.truncate(1));
-    expect(Healthy, &["an upgrade is not finished: 0.1.0 on a and b; 0.2.0 on c"], |it| {
-        for (member, build) in it.members.iter_mut().zip(["0.1.0", "0.1.0", "0.2.0"]) {
+    expect(Healthy, &["each key has only 1 of 2 copies"], |cluster| cluster.members.truncate(1));
+    expect(Healthy, &["an upgrade is not finished: 0.1.0 on a and b; 0.2.0 on c"], |cluster| {
+        for (member, build) in cluster.members.iter_mut().zip(["0.1.0", "0.1.0", "0.2.0"]) {
             member.build = Some(build.to_owned());
         }
     });
-    expect(Healthy, &["the clock on b is 3 s behind"], |it| {
-        it.members[1].clock_ahead_s = Some(-3.0);
+    expect(Healthy, &["the clock on b is 3 s behind"], |cluster| {
+        cluster.members[1].clock_ahead_s = Some(-3.0);
     });
-    expect(Healthy, &["rebalancing is paused on a"], |it| report(it, 0).transfers_paused = true);
-    expect(Healthy, &["a and b keep rejecting a node at 10.0.0.9: the secret differs"], |it| {
-        let peer = RejectedPeer { address: "10.0.0.9".into(), reason: "the secret differs".into() };
-        (0..2).for_each(|at| report(it, at).rejected_peers = vec![peer.clone()]);
+    expect(Healthy, &["rebalancing is paused on a"], |cluster| {
+        report(cluster, 0).transfers_paused = true
     });
+    expect(
+        Healthy,
+        &["a and b keep rejecting a node at 10.0.0.9: the secret differs"],
+        |cluster| {
+            let peer =
+                RejectedPeer { address: "10.0.0.9".into(), reason: "the secret differs".into() };
+            (0..2).for_each(|at| report(cluster, at).rejected_peers = vec![peer.clone()]);
+        },
+    );
 }
 
 #[test]
 fn certificates_are_mentioned_two_weeks_before_they_expire() {
     let expires_in = |days: i64| {
-        move |it: &mut ClusterReport| {
-            report(it, 1).peer_certificate_expires_s = Some(NOW_MS as i64 / 1000 + days * 86_400);
+        move |cluster: &mut ClusterReport| {
+            report(cluster, 1).peer_certificate_expires_s =
+                Some(NOW_MS as i64 / 1000 + days * 86_400);
         }
     };
     expect(Healthy, &[], expires_in(15));
@@ -489,8 +513,8 @@ fn only_recent_errors_of_the_log_are_repeated() {
         message: message.to_owned(),
         ..Event::default()
     };
-    expect(Healthy, &["b logged an error 2 min ago: it broke"], |it| {
-        it.lists.events = vec![
+    expect(Healthy, &["b logged an error 2 min ago: it broke"], |cluster| {
+        cluster.lists.events = vec![
             event(EventLevel::Warning, 1, "not in a cluster yet"),
             event(EventLevel::Error, 2, "it broke"),
             event(EventLevel::Error, 3, "it broke"),

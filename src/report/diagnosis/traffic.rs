@@ -82,7 +82,8 @@ impl ClusterReport {
     }
 
     fn latest_flush(&self) -> Option<String> {
-        let flushes = self.reports().filter_map(|(name, it)| Some((name, it.last_flush.as_ref()?)));
+        let flushes =
+            self.reports().filter_map(|(name, report)| Some((name, report.last_flush.as_ref()?)));
         let recent = flushes.filter(|(_, flush)| flush.ago_s < FLUSH_SHOWN_S);
         let (name, flush) =
             recent.min_by(|(_, one), (_, other)| one.ago_s.total_cmp(&other.ago_s))?;
@@ -120,8 +121,9 @@ impl ClusterReport {
 
     /// The namespaces that evict, if each of them does so because it is at its maximum.
     fn namespaces_behind_all_evictions(&self) -> Option<Vec<&str>> {
-        let evicting = self.namespaces.iter().filter(|it| it.evictions_per_s > 0.0);
-        let names = evicting.map(|it| it.is_at_max().then_some(it.name.as_str()));
+        let evicting = self.namespaces.iter().filter(|namespace| namespace.evictions_per_s > 0.0);
+        let names =
+            evicting.map(|namespace| namespace.is_at_max().then_some(namespace.name.as_str()));
         names.collect::<Option<Vec<_>>>().filter(|names| !names.is_empty())
     }
 

@@ -337,7 +337,10 @@ fn a_frame_in_pieces_has_the_same_bytes_and_shares_its_large_values() {
     let message = executed(replies);
     let pieces = message.encode_sharing(&large);
     assert_eq!(pieces.concat(), encoded(&message));
-    assert_eq!([pieces[1].as_ptr(), pieces[3].as_ptr()], large.each_ref().map(|it| it.as_ptr()));
+    assert_eq!(
+        [pieces[1].as_ptr(), pieces[3].as_ptr()],
+        large.each_ref().map(|value| value.as_ptr())
+    );
 }
 
 #[test]

@@ -23,9 +23,10 @@ fn a_full_cluster_says_what_more_memory_would_gain() {
         client.lines(&format!("{reads}get none\r\n"));
         let json: Value = serde_json::from_str(&output_of("advise -o json", &cluster[1])).unwrap();
         let predictions = json["cluster"]["predictions"].as_array().unwrap();
-        let twice = predictions.iter().find(|it| it["scenario"] == "twice_the_memory");
+        let twice =
+            predictions.iter().find(|prediction| prediction["scenario"] == "twice_the_memory");
         json["cluster"]["hit_ratio"].as_f64() < Some(0.8)
-            && twice.is_some_and(|it| it["hit_ratio"].as_f64() > Some(0.9))
+            && twice.is_some_and(|prediction| prediction["hit_ratio"].as_f64() > Some(0.9))
     });
     let table = output_of("advise", &cluster[2]);
     assert!(table.contains("\n--copies hot  ") && !table.contains("full copies"), "{table}");

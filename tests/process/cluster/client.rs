@@ -122,7 +122,7 @@ fn a_node_that_dies_fails_no_request() {
         let wait_for = async |more: u64| {
             let from = written.load(Ordering::Relaxed);
             while written.load(Ordering::Relaxed) < from + more
-                && tasks.iter().all(|it| !it.is_finished())
+                && tasks.iter().all(|task| !task.is_finished())
             {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }

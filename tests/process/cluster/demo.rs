@@ -57,7 +57,11 @@ impl Demo {
     /// The numbers that follow a word, such as `pid`, anywhere in the output.
     fn numbers(&self, label: &str) -> Vec<u32> {
         let number = |rest: &str| {
-            rest.replace(',', "").split(|it: char| !it.is_ascii_digit()).next()?.parse().ok()
+            rest.replace(',', "")
+                .split(|character: char| !character.is_ascii_digit())
+                .next()?
+                .parse()
+                .ok()
         };
         self.text().split(&format!("{label} ")).skip(1).filter_map(number).collect()
     }

@@ -68,7 +68,7 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
         read_everywhere();
         let report = get(&cluster[0], "/v1/cluster").body;
         let rates = [&report["hot_keys"][0], &report["traffic"]];
-        rates.iter().all(|it| it["mirror_reads_per_s"].as_f64() > Some(0.0))
+        rates.iter().all(|rate| rate["mirror_reads_per_s"].as_f64() > Some(0.0))
     });
 }
 

@@ -30,8 +30,10 @@ pub(crate) fn options_for(plan: &Plan) -> NamespaceList {
     if plan.conditions != Conditions::Namespaces {
         return plan.namespaces.parse().unwrap();
     }
-    let definitions =
-        PREFIXES.iter().zip(POLICIES).map(|(it, policy)| format!("{it},prefix={it},{policy}"));
+    let definitions = PREFIXES
+        .iter()
+        .zip(POLICIES)
+        .map(|(prefix, policy)| format!("{prefix},prefix={prefix},{policy}"));
     format!("default,copies=hot {}", definitions.collect::<Vec<_>>().join(" ")).parse().unwrap()
 }
 
@@ -55,9 +57,9 @@ impl World {
             return;
         }
         let definition = match PREFIXES.get(self.random.below(PREFIXES.len() + 2)) {
-            Some(it) => {
+            Some(name) => {
                 let policy = POLICIES[self.random.below(POLICIES.len())];
-                format!("{it},min=none,max=none,max-ttl=none,when-full=evict,copies=all,{policy}")
+                format!("{name},min=none,max=none,max-ttl=none,when-full=evict,copies=all,{policy}")
             }
             None => format!("default,copies={}", ["1", "hot", "all"][self.random.below(3)]),
         };

@@ -354,8 +354,9 @@ impl World {
             self.step();
         }
         let now = self.now_at(number);
-        let layout =
-            self.nodes[number].incompatibility.map_or(self.layout, |it| it.layout(self.layout));
+        let layout = self.nodes[number]
+            .incompatibility
+            .map_or(self.layout, |difference| difference.layout(self.layout));
         self.nodes[number].warm_file = Snapshot::default();
         self.nodes[number].generation = now.unix_ms();
         let info = self.info(number, now.unix_ms());

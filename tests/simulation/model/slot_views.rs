@@ -118,11 +118,11 @@ impl SlotViews {
     /// The nodes that a node must send slots in phase `fill`, by the production transfer plan.
     pub(crate) fn targets(&self, node: usize, ring: &RingState) -> NodeSet {
         let set = |is_in: fn(&Participant) -> bool| -> NodeSet {
-            let nodes = ring.participants.iter().filter(|it| is_in(it));
-            nodes.map(|it| 1 << (it.node.0 - 1)).sum()
+            let nodes = ring.participants.iter().filter(|participant| is_in(participant));
+            nodes.map(|participant| 1 << (participant.node.0 - 1)).sum()
         };
         let live = set(|_| true);
-        let complete = set(|it| it.is_complete);
+        let complete = set(|participant| participant.is_complete);
         let key = pack([node as u8, set_of(&ring.old), set_of(&ring.new), live, complete]);
         *self.targets.borrow_mut().entry(key).or_insert_with(|| {
             let applied = AppliedRings::new(&self.layout, ring.clone()).unwrap();

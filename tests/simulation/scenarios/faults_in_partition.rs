@@ -72,7 +72,7 @@ impl Invalidation {
             Self::Expire => keys.map(|key| format!("ms {key} 3 T1\r\nnew\r\n")).collect(),
             Self::Delete => keys.map(|key| format!("md {key}\r\n")).collect(),
             Self::Flush => {
-                self.prefixes(round).map(|it| format!("flush_prefix {it}\r\n")).collect()
+                self.prefixes(round).map(|prefix| format!("flush_prefix {prefix}\r\n")).collect()
             }
         }
     }
@@ -101,7 +101,9 @@ impl Outage {
 }
 
 fn all_keys() -> impl Iterator<Item = String> {
-    (0..ROUNDS).flat_map(|round| Invalidation::ALL.into_iter().flat_map(move |it| it.keys(round)))
+    (0..ROUNDS).flat_map(|round| {
+        Invalidation::ALL.into_iter().flat_map(move |invalidation| invalidation.keys(round))
+    })
 }
 
 fn send(world: &mut World, node: usize, requests: &[String]) -> String {

@@ -117,7 +117,8 @@ fn every_change_is_seen_through_all_nodes_once_it_is_acknowledged() {
         heat(&mut world, "set hot 0 0 1\r\n1\r\n");
         ask(&mut world, &mut Client::new(writer), change);
         let mut clients: Vec<Client> = (0..5).map(Client::new).collect();
-        let at_once: Vec<_> = clients.iter_mut().map(|it| it.begin(&mut world, READ)).collect();
+        let at_once: Vec<_> =
+            clients.iter_mut().map(|client| client.begin(&mut world, READ)).collect();
         advance(&mut world, 20);
         for (answer, client) in at_once.into_iter().zip(&mut clients) {
             let answer = answer.or_else(|| client.poll(&world));
@@ -190,7 +191,7 @@ fn a_node_that_is_cut_off_answers_nothing_by_itself_once_a_write_is_acknowledged
             for is_cut in [|scene: &Scene| scene.mirror, |scene: &Scene| scene.replica] {
                 let mut scene = Scene::new(seed);
                 let node = is_cut(&scene);
-                scene.world.partition(|it| it == node);
+                scene.world.partition(|other| other == node);
                 assert!(!scene.ask(scene.primary, change).contains("ERROR"));
                 assert!(!answers_by_lease(&mut scene.world, node), "seed {seed}: {change}");
             }
@@ -239,7 +240,7 @@ fn a_returning_primary_waits_for_the_mirrors_of_its_stand_in() {
         }
         assert_eq!(local_answer(&mut world, mirror).as_deref(), Some(OLD));
         wait_until(&mut world, "the cut", |world| world.now_ms() >= returns_ms - cut_off_ms);
-        world.partition(|it| it == mirror);
+        world.partition(|other| other == mirror);
         advance(&mut world, cut_off_ms + 1);
         while ask(&mut world, &mut Client::new(primary), WRITE) != "STORED\r\n" {
             world.step();
@@ -467,7 +468,7 @@ fn most_reads_of_the_hot_keys_are_local_and_one_lost_invalidation_is_found() {
     let failure = catch_unwind(AssertUnwindSafe(|| history.check_exactly_once())).unwrap_err();
     let message = failure.downcast_ref::<String>().unwrap();
     assert!(
-        ["stale read", "came back", "went back"].iter().any(|it| message.contains(it)),
+        ["stale read", "came back", "went back"].iter().any(|symptom| message.contains(symptom)),
         "{message}"
     );
 }

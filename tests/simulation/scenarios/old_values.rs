@@ -354,7 +354,7 @@ fn a_node_that_has_rejoined_within_a_minority_catches_up_when_the_partition_heal
             advance(&mut world, 15_000);
             write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
             let in_majority =
-                |world: &World| [0, 1, 2].map(|it| old_copies_on(world, it, UNCHANGED));
+                |world: &World| [0, 1, 2].map(|node| old_copies_on(world, node, UNCHANGED));
             let before = in_majority(&world);
             world.heal();
             advance(&mut world, 3000);
@@ -394,7 +394,7 @@ fn heal_after_faults_on_both_sides(seed: u64, restarted: &[usize], stalled: &[us
         advance(&mut world, 15_000);
     }
     write(&mut world, 0, CHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
-    let in_majority = |world: &World| [0, 1, 2].map(|it| old_copies_on(world, it, UNCHANGED));
+    let in_majority = |world: &World| [0, 1, 2].map(|node| old_copies_on(world, node, UNCHANGED));
     let before = in_majority(&world);
     world.heal();
     if seed.is_multiple_of(2) {

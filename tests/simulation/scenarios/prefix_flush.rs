@@ -55,8 +55,8 @@ fn store(world: &World, node: usize) -> &Store {
 fn final_hits(world: &mut World) -> [usize; 3] {
     advance(world, 3000);
     wait_until_settled(world, 1, "at the end");
-    let [first, others @ ..] =
-        [0, 1, 2].map(|node| ["gone:", "kept:", "gone:new:"].map(|it| hits(world, node, it)));
+    let [first, others @ ..] = [0, 1, 2]
+        .map(|node| ["gone:", "kept:", "gone:new:"].map(|prefix| hits(world, node, prefix)));
     assert_eq!(others, [first; 2]);
     first
 }

@@ -1,5 +1,6 @@
 //! Slot transfers complete, whatever interrupts them.
 
+
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};
@@ -242,8 +243,13 @@ fn a_paused_transfer_resumes_where_it_stopped() {
         store(&mut world, &stored_keys, &"x".repeat(VALUE_BYTES));
         let source = Arc::clone(&world.nodes[0].up.as_ref().unwrap().parts);
         let transfers = &source.repairs.transfers;
-        let items_sent =
-            || transfers.progress().into_iter().find(|it| it.to == id(1)).map(|it| it.items);
+        let items_sent = || {
+            transfers
+                .progress()
+                .into_iter()
+                .find(|progress| progress.to == id(1))
+                .map(|progress| progress.items)
+        };
         world.kill(1);
         let until = world.now_ms() + PEER_IDLE_MS + 10;
         while world.now_ms() < until {
@@ -299,7 +305,8 @@ fn a_ring_change_continues_as_soon_as_transfers_finish() {
             world.step();
         }
         assert!(
-            are_at(&world, RingPhase::Fill) && transfers.iter().any(|it| !it.progress().is_empty())
+            are_at(&world, RingPhase::Fill)
+                && transfers.iter().any(|transfers| !transfers.progress().is_empty())
         );
         for transfers in &transfers {
             transfers.resume();

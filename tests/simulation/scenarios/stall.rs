@@ -47,7 +47,9 @@ fn close_links(world: &mut World, at: usize) {
 
 /// Advances the clock by a millisecond in which a node receives no gossip.
 fn step_without_gossip(world: &mut World, node: usize) {
-    world.pending.retain(|_, it| !matches!(it, Delivery::Packet { to, .. } if *to == node));
+    world
+        .pending
+        .retain(|_, delivery| !matches!(delivery, Delivery::Packet { to, .. } if *to == node));
     world.step();
 }
 

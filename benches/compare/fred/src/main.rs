@@ -179,8 +179,10 @@ async fn main() -> Result<(), Failed> {
     let redis: Vec<u32> = servers.0.iter().map(Child::id).collect();
     for first in (0..KEYS).step_by(1000) {
         for reader in [&ours, &theirs] {
-            try_join_all((first..first + 1000).map(|it| reader.write(format!("key-{it:08}"))))
-                .await?;
+            try_join_all(
+                (first..first + 1000).map(|number| reader.write(format!("key-{number:08}"))),
+            )
+            .await?;
         }
     }
     for batch in [1, 16] {

@@ -44,12 +44,12 @@ pub(super) fn table(load: &LoadPlan, runs: &[Report]) -> TextTable {
     let client_us = |run: &Report| run.each(run.client_cpu_us);
     table.numbers("client_cpu_us_per_op", client_us, thousandths).only_wide();
     table.numbers("client_cpu_share", client_share, percent).only_wide();
-    let rss = |run: &Report| server(run, |it| it.rss_bytes);
+    let rss = |run: &Report| server(run, |usage| usage.rss_bytes);
     table.numbers("server_rss_bytes", rss, binary_bytes).headed("SERVER RSS");
-    let anonymous = |run: &Report| server(run, |it| it.rss_anon_bytes);
+    let anonymous = |run: &Report| server(run, |usage| usage.rss_anon_bytes);
     table.numbers("server_rss_anon_bytes", anonymous, binary_bytes).only_wide();
     table.numbers("server_pid", |run| server(run, only_pid), thousands).only_wide();
-    let processes = |run: &Report| server(run, |it| Some(it.pids.len() as u64));
+    let processes = |run: &Report| server(run, |usage| Some(usage.pids.len() as u64));
     table.numbers("server_processes", processes, thousands).only_wide();
     table.numbers("servers", |run| run.server_count as u64, thousands).only_wide();
     table.words("ring", |_| load.ring.map(|node| lower(format!("{node:?}")))).only_wide();

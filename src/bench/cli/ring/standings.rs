@@ -129,7 +129,8 @@ impl Contest {
         let scores: Vec<Option<f64>> = contestants.iter().map(score).collect();
         scores.iter().flatten().nth(1)?;
         let best = scores.iter().flatten().copied().reduce(f64::min)?;
-        let wins = |&index: &usize| scores[index].is_some_and(|it| it <= (self.tie)(best, noise));
+        let wins =
+            |&index: &usize| scores[index].is_some_and(|score| score <= (self.tie)(best, noise));
         let winners = (0..scores.len()).filter(wins).collect();
         Some(Standing { contest: self, scores, best, winners })
     }

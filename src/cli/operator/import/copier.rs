@@ -109,7 +109,7 @@ impl<'a> Copier<'a> {
         let batches = stream::iter(iter::from_fn(|| keys.next_batch().transpose()));
         let mut batches = batches.map(&copy).buffer_unordered(BATCHES_IN_FLIGHT);
         while let Some(batch) = batches.next().await {
-            batch?.iter().try_for_each(|it| left.push(&it.key, it.bytes))?;
+            batch?.iter().try_for_each(|listed| left.push(&listed.key, listed.bytes))?;
         }
         Ok((left.finish()?, failure.take()))
     }
@@ -128,13 +128,14 @@ impl<'a> Copier<'a> {
         batch: &mut Vec<SpooledKey>,
     ) -> Result<(), CopyError> {
         let Connections { source, destination } = connections;
-        self.tally.borrow_mut().unfit += remove(batch, |it| !RemoteServer::can_name(&it.key));
+        self.tally.borrow_mut().unfit +=
+            remove(batch, |spooled| !RemoteServer::can_name(&spooled.key));
         let present =
             destination.contains(&keys_of(batch)).await.map_err(CopyError::Destination)?;
         let mut present = present.into_iter();
         self.tally.borrow_mut().superseded += remove(batch, |_| present.next() == Some(true));
 
-        let bytes = batch.iter().map(|it| u64::from(it.bytes)).sum();
+        let bytes = batch.iter().map(|spooled| u64::from(spooled.bytes)).sum();
         self.throttle.admit(batch.len(), bytes).await;
         let since = match self.source.fleet_server() {
             Some(server) => self.destination.version_for(server, destination).await,
@@ -148,7 +149,7 @@ impl<'a> Copier<'a> {
         let sizes: Vec<_> =
             items.iter().map(|item| Some(item.as_ref()?.value.len() as u64)).collect();
         let found: Vec<_> =
-            keys.into_iter().zip(items).filter_map(|(key, it)| Some((key, it?))).collect();
+            keys.into_iter().zip(items).filter_map(|(key, item)| Some((key, item?))).collect();
         let outcomes = destination.import(&found, since).await.map_err(CopyError::Destination)?;
         let mut outcomes = outcomes.into_iter();
         let mut results = sizes.into_iter().map(|size| Some((size?, outcomes.next()?)));
@@ -195,7 +196,7 @@ impl CopyError {
 }
 
 fn keys_of(batch: &[SpooledKey]) -> Vec<&[u8]> {
-    batch.iter().map(|it| &*it.key).collect()
+    batch.iter().map(|spooled| &*spooled.key).collect()
 }
 
 /// Removes the keys that match, in order, and counts them.

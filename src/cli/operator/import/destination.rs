@@ -67,9 +67,10 @@ impl Destination {
         }
         let wanted = resolved(address);
         // A name that means this machine means another one to a node elsewhere.
-        let is_local = resolved(&self.address).iter().any(|it| it.ip().is_loopback());
-        let is_wanted =
-            |it: &SocketAddr| wanted.contains(it) && (is_local || !it.ip().is_loopback());
+        let is_local = resolved(&self.address).iter().any(|address| address.ip().is_loopback());
+        let is_wanted = |address: &SocketAddr| {
+            wanted.contains(address) && (is_local || !address.ip().is_loopback())
+        };
         versions.by_server.keys().find(|name| resolved(name).iter().any(is_wanted)).cloned()
     }
 

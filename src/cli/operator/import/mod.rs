@@ -105,7 +105,8 @@ async fn run(args: &ImportArgs) -> Result<(ImportSummary, Vec<CliError>), CliErr
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), destination.version_at_start())?;
     warn_of_unlinked(&sources);
     let throttle = ImportThrottle::new(args.limit, args.rate);
-    let tallies: Vec<_> = sources.iter().map(|it| RefCell::new(ImportTally::new(it))).collect();
+    let tallies: Vec<_> =
+        sources.iter().map(|source| RefCell::new(ImportTally::new(source))).collect();
     let copies = sources.iter().zip(&tallies).map(async |(source, tally)| {
         if checkpoint.is_done(source.address()) {
             tally.borrow_mut().skip();

@@ -43,8 +43,11 @@ impl ImportSource {
                 "{address} lacks the meta commands of memcached 1.6.10"
             )));
         }
-        let ring =
-            server.command("stats ring").await.ok().and_then(|it| ClusterRing::read(&it).ok());
+        let ring = server
+            .command("stats ring")
+            .await
+            .ok()
+            .and_then(|answer| ClusterRing::read(&answer).ok());
         let nodes = match &ring {
             Some(ring) if ring.servers().count() > 1 => ring.servers().collect(),
             _ => vec![address],
@@ -54,8 +57,9 @@ impl ImportSource {
             let answer =
                 async { RemoteServer::open(access, address).await?.command("stats").await };
             let answer = answer.await.map_err(|why| explain(address, why))?;
-            let stat =
-                |wanted| statistics(&answer).find(|&(name, _)| name == wanted).map_or(0, |it| it.1);
+            let stat = |wanted| {
+                statistics(&answer).find(|&(name, _)| name == wanted).map_or(0, |(_, value)| value)
+            };
             Ok(Self {
                 address: address.to_owned(),
                 access: access.clone(),

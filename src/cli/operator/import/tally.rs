@@ -44,17 +44,17 @@ impl ImportTally {
 
     pub(super) fn sum(tallies: impl Iterator<Item = Self>) -> Self {
         let all = Self { server: "all".to_owned(), is_linked: true, ..Self::default() };
-        tallies.fold(all, |sum, it| Self {
+        tallies.fold(all, |sum, tally| Self {
             server: sum.server,
-            keys: sum.keys.saturating_add(it.keys),
-            imported: sum.imported + it.imported,
-            imported_bytes: sum.imported_bytes + it.imported_bytes,
-            superseded: sum.superseded + it.superseded,
-            gone: sum.gone + it.gone,
-            idle: sum.idle + it.idle,
-            unfit: sum.unfit + it.unfit,
-            doubted: sum.doubted + it.doubted,
-            is_linked: sum.is_linked && it.is_linked,
+            keys: sum.keys.saturating_add(tally.keys),
+            imported: sum.imported + tally.imported,
+            imported_bytes: sum.imported_bytes + tally.imported_bytes,
+            superseded: sum.superseded + tally.superseded,
+            gone: sum.gone + tally.gone,
+            idle: sum.idle + tally.idle,
+            unfit: sum.unfit + tally.unfit,
+            doubted: sum.doubted + tally.doubted,
+            is_linked: sum.is_linked && tally.is_linked,
         })
     }
 
@@ -93,13 +93,13 @@ impl ImportSummary {
         let total = Some(&self.total).filter(|_| self.servers.len() > 1);
         let rows: Vec<&ImportTally> = self.servers.iter().chain(total).collect();
         let mut table = TableBuilder::new(&rows);
-        table.words("server", |it| it.server.clone());
-        table.numbers("keys", |it| it.keys, thousands);
-        table.numbers("imported", |it| it.imported, thousands);
-        table.numbers("imported_bytes", |it| it.imported_bytes, binary_bytes).headed("SIZE");
-        table.numbers("superseded", |it| it.superseded, thousands).headed("ALREADY THERE");
-        table.numbers("gone", |it| it.gone, thousands);
-        table.numbers("left_out", |it| it.idle + it.unfit + it.doubted, thousands);
+        table.words("server", |tally| tally.server.clone());
+        table.numbers("keys", |tally| tally.keys, thousands);
+        table.numbers("imported", |tally| tally.imported, thousands);
+        table.numbers("imported_bytes", |tally| tally.imported_bytes, binary_bytes).headed("SIZE");
+        table.numbers("superseded", |tally| tally.superseded, thousands).headed("ALREADY THERE");
+        table.numbers("gone", |tally| tally.gone, thousands);
+        table.numbers("left_out", |tally| tally.idle + tally.unfit + tally.doubted, thousands);
         table.finish()
     }
 

@@ -140,7 +140,7 @@ impl<'a> Flags<'a> {
         let is_final = self.last_expiry(after, now).is_none();
         ReportedTtl {
             of_new_item: of_new_item.ttl(now),
-            touch: touch.map(|it| it.ttl(now)),
+            touch: touch.map(|expiry| expiry.ttl(now)),
             is_final,
         }
     }
