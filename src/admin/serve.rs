@@ -146,7 +146,7 @@ async fn connection(
 ) -> io::Result<()> {
     let mut first = [0];
     stream.peek(&mut first).await?;
-    let Some(tls) = tls.filter(|_| first == [TLS_HANDSHAKE]) else {
+    let (Some(tls), [TLS_HANDSHAKE]) = (tls, first) else {
         return answer(stream, from, AdminChannel::Plain, routes, request_received).await;
     };
     let stream = tls.acceptor().accept(stream).await?;

@@ -70,7 +70,7 @@ impl CommandLine {
         let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
         let attached = parts.next();
         let ours = parser.get_arguments().find(|arg| arg.get_long() == Some(&name));
-        let abbreviated = || by_abbreviation(&name).filter(|_| ours.is_none());
+        let abbreviated = || if ours.is_none() { by_abbreviation(&name) } else { None };
         let exact = FLAGS.iter().find(|flag| flag.name == name && !name.is_empty());
         let flag = exact.or_else(abbreviated);
         match (flag, attached) {
@@ -165,7 +165,10 @@ fn joined(prefix: &str, rest: &[u8]) -> OsString {
 /// adding one never makes an abbreviation ambiguous.
 fn by_abbreviation(prefix: &str) -> Option<&'static Flag> {
     let mut matches = FLAGS.iter().filter(|flag| flag.name.starts_with(prefix));
-    matches.next().filter(|_| matches.next().is_none())
+    match (matches.next(), matches.next()) {
+        (Some(only), None) => Some(only),
+        _ => None,
+    }
 }
 
 /// How memcached reads the value of a flag.

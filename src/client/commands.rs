@@ -379,9 +379,10 @@ impl Client {
                 if attempts == 0 {
                     return first.as_mut().await;
                 }
-                let responsive = match probe.take_if(|_| is_late) {
-                    Some(mut probe) => probe.join_next().await.and_then(Result::ok).flatten(),
-                    None => None,
+                let responsive = if is_late && let Some(mut probe) = probe.take() {
+                    probe.join_next().await.and_then(Result::ok).flatten()
+                } else {
+                    None
                 };
                 let server = responsive.as_ref().unwrap_or(nodes.server(owner, attempts));
                 tokio::select! {

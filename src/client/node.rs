@@ -155,7 +155,7 @@ impl ServerNode {
     }
 
     async fn connect(&self, number: usize) -> Result<PipelinedConnection, ClientError> {
-        let near = self.options.near.clone().filter(|_| number > self.options.connections);
+        let near = if number > self.options.connections { self.options.near.clone() } else { None };
         let stream = self.options.open_stream(&self.address, &self.tls_name).await?;
         let connection = PipelinedConnection::start(stream, self.options.timeout, near.clone());
         if let Some(near) = near {

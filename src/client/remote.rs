@@ -133,8 +133,10 @@ impl RemoteServer {
         room_bytes: usize,
     ) -> Result<Vec<Option<RemoteItem>>, ClientError> {
         let item = |reply: MetaReply| {
-            let is_usable = !reply.won && !reply.is_pending && reply.left_s != Some(0);
-            let value = reply.value.filter(|_| is_usable)?;
+            if reply.won || reply.is_pending || reply.left_s == Some(0) {
+                return None;
+            }
+            let value = reply.value?;
             Some(RemoteItem {
                 flags: reply.flags,
                 ttl: reply.left_s.map(Duration::from_secs),

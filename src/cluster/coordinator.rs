@@ -72,7 +72,10 @@ impl RingState {
         if theirs.cluster < self.cluster && !self.cluster.is_split_of(theirs.cluster) {
             return Some(theirs.clone());
         }
-        let me = coordinator.filter(|_| theirs.cluster == self.cluster)?;
+        if theirs.cluster != self.cluster {
+            return None;
+        }
+        let me = coordinator?;
         let seen = seen.map_or(0, |(epoch, _)| epoch).max(self.coordinator_epoch);
         (theirs.ring_epoch > self.ring_epoch).then(|| theirs.with_coordinator(me, seen))
     }

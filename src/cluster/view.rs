@@ -420,10 +420,12 @@ impl ClusterView {
     pub fn successors(&self, key: impl OnRing, me: NodeId) -> Vec<NodeId> {
         let executes = |&owner: &u16| self.roster.executes(owner) && self.node(owner) != me;
         let (owners, write_only) = self.owners_for_write(key);
+        let mut successors: Vec<NodeId> =
+            owners.iter().filter(executes).map(|owner| self.node(owner)).collect();
         // While some nodes follow the previous phase, the former owners may also take over.
-        let former = write_only.iter().filter(|_| self.needs_all(key));
-        let executing = owners.iter().chain(former).filter(executes);
-        let mut successors: Vec<NodeId> = executing.map(|owner| self.node(owner)).collect();
+        if self.needs_all(key) {
+            successors.extend(write_only.iter().filter(executes).map(|owner| self.node(owner)));
+        }
         let is_last = !key.owners_in(&self.read).iter().any(|owner| executes(&owner));
         if is_last {
             successors.extend(self.fallback.primary_without(me));

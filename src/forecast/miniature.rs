@@ -250,8 +250,11 @@ impl NamespaceQueues {
     }
 
     fn next_to_evict(&self) -> Option<KeyNumber> {
+        if !self.allowance.evicts {
+            return None;
+        }
         let [first, second] = eviction_order(self.bytes).map(|fifo| self.queues[fifo as usize]);
-        first.oldest().or(second.oldest()).filter(|_| self.allowance.evicts)
+        first.oldest().or(second.oldest())
     }
 }
 

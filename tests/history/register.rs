@@ -285,7 +285,7 @@ impl<'a> Register<'a> {
     /// An operation that begins after an acknowledged write sees the version of that write or a
     /// newer one.
     fn check_version(&mut self, operation: &Operation) {
-        let written = value(operation).filter(|_| operation.has_written());
+        let written = if operation.has_written() { value(operation) } else { None };
         let version = match (&written, operation.observed()) {
             (Some(text), _) | (None, Some(Observed::Value(text))) => {
                 self.versions.get(text).copied()

@@ -61,7 +61,7 @@ impl MembershipLog {
         for member in &report.members {
             let name = member.display_name();
             let was = before.remove(name);
-            if let Some(kind) = change(was, member).filter(|_| !is_first) {
+            if !is_first && let Some(kind) = change(was, member) {
                 self.add(now_ms, name, kind);
             }
             nodes.extend(presence(member).or(was).map(|is| (name.to_owned(), is)));

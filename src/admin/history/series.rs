@@ -122,8 +122,9 @@ impl HistoryPoint {
             reports.map(|report| figure(report) as f64).sum()
         };
         let traffic = &report.traffic;
-        let charted = members().filter(|_| report.members.len() <= NODES_CHARTED_MAX);
-        let by_node = charted.filter_map(|member| {
+        let charted =
+            if report.members.len() <= NODES_CHARTED_MAX { &report.members[..] } else { &[] };
+        let by_node = charted.iter().filter_map(|member| {
             Some((member.display_name().to_owned(), NodePoint::of(member.report.as_ref()?)))
         });
         Self {

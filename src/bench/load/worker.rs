@@ -185,7 +185,9 @@ impl WorkerConnection {
             let answered = self.session.answered() as u64;
             let before = signals.answered.fetch_add(answered, Ordering::Relaxed);
             exchanged.map_err(|error| error.after(before + answered))?;
-            if let Some(left) = self.left.as_mut().filter(|_| self.counts) {
+            if self.counts
+                && let Some(left) = &mut self.left
+            {
                 *left -= answered;
             }
         }

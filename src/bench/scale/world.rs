@@ -338,8 +338,9 @@ impl ScaleWorld {
     /// Checks whether a node that was declared down is in fact running.
     fn count_false_death(&mut self, node_down: usize, generation: u64) {
         let Some(host) = self.hosts.get(node_down) else { return };
-        let running = host.agent.as_ref().filter(|_| !host.leaving);
-        if running.is_some_and(|agent| agent.generation() == generation) {
+        if !host.leaving
+            && host.agent.as_ref().is_some_and(|agent| agent.generation() == generation)
+        {
             self.false_deaths += 1;
             self.falsely_dead.insert(node_down);
         }
@@ -350,7 +351,7 @@ impl ScaleWorld {
         self.sent.bytes += bytes.len() as u64;
         let lost = self.rng.random_range(0..100) < self.loss_percent;
         let target = host_at(to).filter(|&target| target < self.hosts.len());
-        if let Some(target) = target.filter(|_| !lost) {
+        if !lost && let Some(target) = target {
             let delay = Duration::from_micros(self.rng.random_range(PACKET_DELAY_US));
             self.push(self.now + delay, target, WorldEvent::Packet(bytes, address(from)));
         }

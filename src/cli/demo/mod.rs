@@ -124,7 +124,9 @@ impl Demo {
                 Some(Ok(Some(report))) = health_checks.join_next() => self.show_health(&report),
                 _ = tick.tick() => self.check_nodes()?,
             }
-            if let Some(node) = self.nodes.serving().next().filter(|_| health_checks.is_empty()) {
+            if health_checks.is_empty()
+                && let Some(node) = self.nodes.serving().next()
+            {
                 health_checks.spawn(check_health(node.admin.clone()));
             }
             self.screen.show_status(&self.status());
@@ -159,8 +161,12 @@ impl Demo {
         }
         if report.health != self.health {
             let health = verdict(report.health);
-            let problem = report.problems.first().filter(|_| report.health >= Health::Degraded);
-            let reason = problem.map_or(".".to_owned(), |problem| format!(": {}", problem.message));
+            let reason = match report.problems.first() {
+                Some(problem) if report.health >= Health::Degraded => {
+                    format!(": {}", problem.message)
+                }
+                _ => ".".to_owned(),
+            };
             self.screen.event(&format!("The cluster is {health}{reason}"));
         }
         self.lacks_copies = lacks_copies;

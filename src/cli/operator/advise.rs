@@ -66,8 +66,10 @@ fn table(rows: &[(&Outlook, Prediction)]) -> TextTable {
         |share: f64| format!("{:.1}%", share * 100.0),
     );
     let change = |(outlook, prediction): &(&Outlook, Prediction)| {
+        if prediction.scenario == SizingScenario::Current {
+            return None;
+        }
         Some(prediction.hit_ratio - outlook.hit_ratio?)
-            .filter(|_| prediction.scenario != SizingScenario::Current)
     };
     table.numbers("change", change, |share: f64| format!("{:+.1}", share * 100.0));
     let misses = |(outlook, prediction): &(&Outlook, Prediction)| {

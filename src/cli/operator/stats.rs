@@ -87,8 +87,10 @@ fn statistic(line: &str) -> Option<(&str, &str)> {
 /// A number if the text is a plain decimal one, and otherwise a string.
 fn json_value(text: &str) -> Value {
     // A hexadecimal node ID such as `12e4` would pass as a number with an exponent.
-    let number = text.parse().ok().filter(|_| !text.contains(['e', 'E']));
-    number.map_or_else(|| text.into(), Value::Number)
+    if text.contains(['e', 'E']) {
+        return text.into();
+    }
+    text.parse().map_or_else(|_| text.into(), Value::Number)
 }
 
 #[cfg(test)]

@@ -215,11 +215,13 @@ fn longest_part(request: &SlowRequest) -> String {
         (request.copies_s, other("replica")),
     ];
     let longest = parts.into_iter().max_by(|(one, _), (other, _)| one.total_cmp(other));
-    let Some((seconds, part)) = longest.filter(|_| request.total_s > 0.0) else {
-        return "-".to_owned();
-    };
-    let percent = 100.0 * seconds / request.total_s;
-    output::escape_invisible(&format!("{part} ({percent:.0}%)"))
+    match longest {
+        Some((seconds, part)) if request.total_s > 0.0 => {
+            let percent = 100.0 * seconds / request.total_s;
+            output::escape_invisible(&format!("{part} ({percent:.0}%)"))
+        }
+        _ => "-".to_owned(),
+    }
 }
 
 /// Why reads found nothing.

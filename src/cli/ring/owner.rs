@@ -31,7 +31,9 @@ pub(crate) struct OwnerArgs {
 
 pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<Exit, CliError> {
     let keys = args.keys()?;
-    if let Some(running) = args.cluster.running().filter(|_| !args.explain) {
+    if !args.explain
+        && let Some(running) = args.cluster.running()
+    {
         return show_copies(running.admin(), &keys, format);
     }
     let cluster = args.cluster.cluster()?;

@@ -63,7 +63,7 @@ pub(super) fn config(
         (None, _) => None,
     };
     let asked = listen.map(|_| "--peer-listen").or(asked);
-    let guard = access_protection(args).filter(|_| secret.is_none());
+    let guard = if secret.is_none() { access_protection(args) } else { None };
     match (asked, guard) {
         (Some(flag), Some(guard)) => {
             return Err(CliError::usage(format!(
@@ -129,7 +129,8 @@ fn peer_address(
     let port = if args.port == Some(0) { 0 } else { PEER_PORT };
     let listen = listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
     let is_far = |seed: &&Seed| matches!(seed, Seed::At(at) if !at.ip().is_loopback());
-    if let Some(seed) = args.cluster.join.iter().find(is_far).filter(|_| listen.ip().is_loopback())
+    if listen.ip().is_loopback()
+        && let Some(seed) = args.cluster.join.iter().find(is_far)
     {
         let advice = match args.cluster.peer_listen {
             Some(_) => "set --peer-listen to an address of this machine",

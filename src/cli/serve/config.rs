@@ -270,9 +270,11 @@ fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
         let ip = at.address.ip();
         format!("warning: anyone who can reach {ip} can read and write all data; add -Y or -Z")
     });
-    let without_login = config.prefix_listeners.iter().filter(|_| open.is_none());
-    let without_login: Vec<String> =
-        without_login.filter_map(super::prefix_listeners::warning).collect();
+    let without_login: Vec<String> = if open.is_none() {
+        config.prefix_listeners.iter().filter_map(super::prefix_listeners::warning).collect()
+    } else {
+        Vec::new()
+    };
     let memory = memory_available().filter(|&available| args.memory > available).map(|available| {
         format!(
             "warning: -m is {}, but only {} is available, so the kernel will kill the node \

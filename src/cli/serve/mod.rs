@@ -101,7 +101,7 @@ pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, 
         file.watch(running.panel(None)).map_err(CliError::failed)?;
     }
     let secrets = Secrets { secret_file, tls: running.tls(), admin_tls, peers };
-    let draining = running.draining().filter(|_| !args.cluster.drain_timeout.is_zero());
+    let draining = if args.cluster.drain_timeout.is_zero() { None } else { running.draining() };
     let panel = running.panel(draining.clone());
     let handing_over = draining.map(|draining| HandingOver {
         draining,

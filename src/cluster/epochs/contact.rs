@@ -102,11 +102,8 @@ impl Contact {
         own_runs: &[RunId],
         slept_at_sequence: u64,
     ) {
-        let Some(report) = self
-            .heard()
-            .filter(|_| slept_at_sequence == 0)
-            .or(self.answer_after(me, slept_at_sequence))
-        else {
+        let heard = if slept_at_sequence == 0 { self.heard() } else { None };
+        let Some(report) = heard.or(self.answer_after(me, slept_at_sequence)) else {
             return;
         };
         let is_open = |epoch: &&Epoch| epoch.state == EpochState::Open;
@@ -174,7 +171,9 @@ impl Contact {
         terms.refills = self.refills;
         terms.is_present = self.facts.is_present;
         terms.takes_values &= self.trusted_from.is_some();
-        terms.ring.take_if(|_| self.heard().is_some_and(|heard| heard.terms.is_present));
+        if self.heard().is_some_and(|heard| heard.terms.is_present) {
+            terms.ring = None;
+        }
         let me = report.sender()?;
         report.wants_reply = self.has_news(&report, me, log, now);
         if !std::mem::take(&mut self.owes_reply) && !report.wants_reply {

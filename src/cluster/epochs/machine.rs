@@ -552,10 +552,13 @@ impl Epochs {
             return;
         }
         let has_missed = epoch.was_missed_by(&self.runs);
-        for contact in self.contacts.values_mut().filter(|_| epoch.may_have_writes()) {
-            if has_missed || contact.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
-            {
-                contact.distrust();
+        if epoch.may_have_writes() {
+            for contact in self.contacts.values_mut() {
+                if has_missed
+                    || contact.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
+                {
+                    contact.distrust();
+                }
             }
         }
         let cause = DoubtCause::Missed(epoch.id);

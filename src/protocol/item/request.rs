@@ -111,7 +111,10 @@ impl Response {
     #[inline]
     #[must_use]
     pub fn found(&self) -> Option<&ItemFacts> {
-        self.item.as_ref().filter(|_| matches!(self.outcome, Outcome::Found { .. }))
+        match self.outcome {
+            Outcome::Found { .. } => self.item.as_ref(),
+            _ => None,
+        }
     }
 
     /// Whether the item's value comes with this response.

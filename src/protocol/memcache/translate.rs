@@ -90,7 +90,7 @@ fn other_meta<'a>(
                 compare: flags.compare.filter(|&token| !extends || token != 0),
                 cas: flags.cas,
                 invalidate: flags.invalidate(),
-                vivify: flags.vivify.filter(|_| extends).map(expiry),
+                vivify: if extends { flags.vivify.map(expiry) } else { None },
             };
             (&head.request, Op::Store(store), Wanted::METADATA)
         }

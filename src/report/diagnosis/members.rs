@@ -67,7 +67,10 @@ impl ClusterReport {
         let admitted = |member: &MemberReport| admitted_fault(member, usual_round_trip_s);
         // A node that is in trouble itself cannot tell whether others answer.
         let can_judge = self.reporter().and_then(admitted).is_none();
-        let fault = |member| admitted(member).or(observed_fault(member).filter(|_| can_judge));
+        let fault = |member| match admitted(member) {
+            None if can_judge => observed_fault(member),
+            fault => fault,
+        };
         let faults: Vec<Option<MemberFault>> = self.members.iter().map(fault).collect();
         if faults.iter().any(Option::is_some) { faults } else { late_members(&self.members) }
     }

@@ -515,7 +515,9 @@ impl World {
     /// that it reaches; with even seeds the machine has lost power.
     pub(crate) fn kill(&mut self, number: usize) {
         self.trace(&format!("node-{number} is killed"));
-        if let Some(up) = self.nodes[number].up.as_ref().filter(|_| self.layout.seed % 2 == 1) {
+        if self.layout.seed % 2 == 1
+            && let Some(up) = &self.nodes[number].up
+        {
             let instance =
                 NodeGeneration { node: id(number), generation: up.controller.info().generation };
             let reached = (0..self.nodes.len()).filter(|&at| !self.is_cut(at, number));
@@ -787,9 +789,10 @@ impl World {
         let ends = [(one, other, first, second), (other, one, second, first)];
         ends.into_iter().all(|(at, peer, ours, theirs)| {
             let node = &self.nodes[at];
-            let Some(up) = node.up.as_ref().filter(|_| node.generation == ours) else {
+            let Some(up) = &node.up else { return false };
+            if node.generation != ours {
                 return false;
-            };
+            }
             let is_linked =
                 up.links.get(&peer).is_some_and(|link_end| link_end.peer_generation >= theirs);
             at != one || !is_linked

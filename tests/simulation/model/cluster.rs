@@ -119,7 +119,7 @@ impl<H: Hasher> StateHasher<'_, H> {
         }
         let has_missed = node.pending.as_ref().is_some_and(|&(_, has_missed)| has_missed);
         let mine = node.applied.as_ref().map(|ring| (ring.coordinator_epoch, id(me)));
-        let seen = node.seen.filter(|_| node.seen > mine);
+        let seen = node.seen.filter(|&seen| Some(seen) > mine);
         let seen = seen.map(|(epoch, node)| (epoch.wrapping_sub(self.coordinator_epoch), node));
         (has_missed, seen).hash(self.hasher);
     }
@@ -266,7 +266,7 @@ impl ModelCluster {
                 let is_unknown =
                     me.known[other].is_none_or(|known| known.health == Health::Refutable);
                 let theirs = theirs[other].filter(|peer| peer.health == Health::Live);
-                if let Some(theirs) = theirs.filter(|_| is_unknown) {
+                if is_unknown && let Some(theirs) = theirs {
                     me.known[other] = Some(theirs);
                     me.to_sync |= bit(other);
                 }

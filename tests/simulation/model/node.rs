@@ -144,6 +144,11 @@ impl ModelNode {
         self.life == Life::Up
     }
 
+    /// The ring that the node has applied, unless the next one is already pending.
+    pub(crate) fn current_ring(&self) -> Option<&Rc<RingState>> {
+        if self.pending.is_none() { self.applied.as_ref() } else { None }
+    }
+
     fn own(&self) -> Peer {
         let Self { generation, sequence, state, serves_since, .. } = *self;
         Peer { generation, sequence, state, serves_since, health: Health::Live }
@@ -309,7 +314,7 @@ impl ModelNode {
 
     /// Handles the ring of a node that refused this one's.
     pub(crate) fn correct(&mut self, me: usize, theirs: &RingState) {
-        let Some(mine) = self.applied.clone().filter(|_| self.pending.is_none()) else { return };
+        let Some(mine) = self.current_ring().cloned() else { return };
         let coordinator = self.coordinator(me).filter(|&node| node == id(me));
         if theirs.cluster == mine.cluster {
             self.seen = self.seen.max(Some((theirs.coordinator_epoch, theirs.coordinator)));
@@ -382,7 +387,7 @@ impl ModelNode {
         is_late: bool,
         tamper: fn(&mut CoordinatorInput),
     ) -> bool {
-        let Some(ring) = self.applied.clone().filter(|_| self.pending.is_none()) else {
+        let Some(ring) = self.current_ring().cloned() else {
             return false;
         };
         let Some(led) = ring.led_by(id(me), self.coordinator(me), self.seen) else { return false };

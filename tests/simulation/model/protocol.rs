@@ -30,14 +30,17 @@ impl Protocol {
     /// The slots for which a node executes requests: it is their primary, and no other node that
     /// could take over has declared it down.
     pub(crate) fn executes(&self, cluster: &ModelCluster, node: usize) -> SlotSet {
-        let Some(view) = self.view(cluster, node).filter(|_| cluster.nodes[node].is_up()) else {
+        if !cluster.nodes[node].is_up() {
             return 0;
-        };
+        }
+        let Some(view) = self.view(cluster, node) else { return 0 };
         let refuses = |&peer: &usize| {
-            let known = cluster.nodes[peer].known[node].filter(|_| cluster.nodes[peer].is_up());
-            known.is_some_and(|known| {
-                known.health != Health::Live || known.generation != cluster.nodes[node].generation
-            })
+            let peer = &cluster.nodes[peer];
+            peer.is_up()
+                && peer.known[node].is_some_and(|known| {
+                    known.health != Health::Live
+                        || known.generation != cluster.nodes[node].generation
+                })
         };
         others(node).filter(refuses).fold(view.primary, |slots, peer| slots & !view.leases[peer])
     }
@@ -205,7 +208,7 @@ impl Protocol {
     /// Serves once all others have synced this node and know that it serves. It tells them first.
     fn joins(cluster: &mut ModelCluster, node: usize) -> bool {
         let me = &cluster.nodes[node];
-        let Some(ring) = me.applied.as_ref().filter(|_| me.pending.is_none()) else { return false };
+        let Some(ring) = me.current_ring() else { return false };
         let serves = |peer| me.live(peer).is_some_and(|peer| peer.state != NodeState::Joining);
         let may_differ = |peer| serves(peer) && !has(me.applied_by, peer);
         let is_in_doubt = me.may_be_outdated && others(node).any(may_differ);
@@ -266,7 +269,7 @@ impl Protocol {
     /// Whether a node has finished the work of the present phase.
     fn has_finished(cluster: &ModelCluster, node: usize) -> bool {
         let me = &cluster.nodes[node];
-        let Some(ring) = me.applied.as_ref().filter(|_| me.pending.is_none()) else { return false };
+        let Some(ring) = me.current_ring() else { return false };
         ring.phase.conditions().iter().all(|condition| match condition {
             PhaseCondition::Purged => !me.purges,
             PhaseCondition::ParticipantsLive => {
@@ -290,17 +293,19 @@ impl Protocol {
     /// Sends the ring of a coordinator to all live nodes, and takes their acknowledgements.
     fn exchange_phases(cluster: &mut ModelCluster, node: usize) {
         let me = &cluster.nodes[node];
-        let ring = me.applied.as_ref().filter(|_| me.is_up() && me.pending.is_none());
-        let leads = me.coordinator(node) == Some(id(node));
-        let ring = ring.filter(|ring| leads && ring.coordinator == id(node));
+        if !me.is_up() || me.coordinator(node) != Some(id(node)) {
+            return;
+        }
+        let ring = me.current_ring().filter(|ring| ring.coordinator == id(node));
         let Some(ring) = ring.cloned() else { return };
         for peer in others(node) {
             if !cluster.is_linked(node, peer) {
                 continue;
             }
             let other = &cluster.nodes[peer];
-            let applied = other.applied.as_ref().filter(|_| !other.may_be_outdated);
-            if applied.is_some_and(|applied| is_same(applied, &ring)) {
+            if !other.may_be_outdated
+                && other.applied.as_ref().is_some_and(|applied| is_same(applied, &ring))
+            {
                 let has_finished = has(cluster.nodes[node].acknowledged_by, peer)
                     || Self::has_finished(cluster, peer);
                 let me = &mut cluster.nodes[node];

@@ -202,7 +202,9 @@ impl RingChanges {
                 add(Step::Disputes { node, by: peer }, &|after| dispute(after, node, peer));
             }
             // A node refuses rings from nodes that it has not heard of.
-            if let Some(ring) = me.inbox[peer].as_ref().filter(|_| me.live(peer).is_some()) {
+            if let Some(ring) = &me.inbox[peer]
+                && me.live(peer).is_some()
+            {
                 let step = Step::ReceivesRing { node, from: peer };
                 add(step, &|after| receive(after, node, peer, ring));
             }
@@ -318,7 +320,9 @@ fn dispute(cluster: &mut ModelCluster, node: usize, by: usize) {
 fn receive(cluster: &mut ModelCluster, node: usize, from: usize, ring: &RingState) {
     cluster.nodes[node].inbox[from] = None;
     let newer = cluster.nodes[node].receive(node, ring);
-    if let Some(newer) = newer.filter(|_| cluster.is_linked(from, node)) {
+    if let Some(newer) = newer
+        && cluster.is_linked(from, node)
+    {
         cluster.nodes[from].correct(from, &newer);
     }
 }

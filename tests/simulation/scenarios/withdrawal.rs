@@ -51,7 +51,7 @@ impl Scene {
 
     fn step(&mut self) {
         for node in 0..self.world.nodes.len() {
-            let fault = self.fault.filter(|_| self.victims.contains(&node));
+            let fault = if self.victims.contains(&node) { self.fault } else { None };
             if fault == Some(Impairment::Starved) && self.world.now_ms().is_multiple_of(400) {
                 self.world.stall(node, 380);
             }

@@ -322,7 +322,7 @@ impl Case<'_> {
     fn tiny_lines(&self) -> usize {
         let place = if self.is_of("ms ") { 2 } else { 4 };
         let mut words = self.line().trim_ascii_end().split(|&byte| byte == b' ');
-        let len = words.nth(place).filter(|_| self.has_value());
+        let len = if self.has_value() { words.nth(place) } else { None };
         let len = len.and_then(|len| std::str::from_utf8(len).ok()?.parse::<usize>().ok());
         let commands = len.map_or(0, |len| self.line().len() + 1 + len + 2);
         let rest = self.request.get(commands..).unwrap_or_default();
@@ -392,7 +392,7 @@ fn alike(case: &Case<'_>, without: impl Fn(&[u8]) -> bool) -> bool {
 /// The body of a successful binary reply.
 fn found(answer: &[u8]) -> Option<&[u8]> {
     let is_found = answer.first() == Some(&0x81) && answer.get(6..8) == Some(&[0, 0]);
-    answer.get(24..).filter(|_| is_found)
+    if is_found { answer.get(24..) } else { None }
 }
 
 impl Difference {

@@ -156,7 +156,9 @@ impl RingBenchReport {
             ));
         }
         let single = names(&|row| !row.case.algorithm.replicated);
-        if let Some(names) = single.filter(|_| self.rows[0].case.layout.copies > 1) {
+        if let Some(names) = single
+            && self.rows[0].case.layout.copies > 1
+        {
             notes.push(format!(
                 "Only first copies are compared, because {names} cannot place a second one."
             ));

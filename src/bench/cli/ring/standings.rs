@@ -52,7 +52,10 @@ fn winners(results: &[Standing], contestants: &[Contestant]) -> String {
 
 fn losses(results: &[Standing], ours: usize) -> Option<String> {
     let loss = |result: &Standing| {
-        let score = result.scores[ours].filter(|_| !result.winners.contains(&ours))?;
+        if result.winners.contains(&ours) {
+            return None;
+        }
+        let score = result.scores[ours]?;
         let Contest { subject, figures, .. } = result.contest;
         let format = figures[0].format();
         Some(format!("{subject} ({} vs. {})", format(score), format(result.best)))

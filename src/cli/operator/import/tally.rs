@@ -90,7 +90,7 @@ impl ImportSummary {
     }
 
     pub(super) fn table(&self) -> TextTable {
-        let total = Some(&self.total).filter(|_| self.servers.len() > 1);
+        let total = (self.servers.len() > 1).then_some(&self.total);
         let rows: Vec<&ImportTally> = self.servers.iter().chain(total).collect();
         let mut table = TableBuilder::new(&rows);
         table.words("server", |tally| tally.server.clone());

@@ -406,9 +406,10 @@ impl Model {
     fn write(&mut self, at: usize, key: usize) {
         let Node { epochs, is_serving, .. } = &self.nodes[at];
         let is_active = epochs.is_active() || self.flaw == Flaw::WritesDoNotWaitForTheRecord;
-        let Some(epoch) = epochs.own_epoch().filter(|_| *is_serving && is_active).cloned() else {
+        if !is_serving || !is_active {
             return;
-        };
+        }
+        let Some(epoch) = epochs.own_epoch().cloned() else { return };
         let present: Vec<usize> =
             epoch.terms.present.iter().map(|run| run.node.0 as usize).collect();
         let answers = |&node: &usize| {
@@ -428,8 +429,8 @@ impl Model {
         if covers(Some(&epoch.terms.journaled), key) {
             let keys = [KeyHash(key as u64)];
             self.nodes[at].epochs.journal(&keys);
-            if let Some(keeper) =
-                epoch.terms.keeper.filter(|_| self.flaw != Flaw::WritesDoNotWaitForTheKeeper)
+            if let Some(keeper) = epoch.terms.keeper
+                && self.flaw != Flaw::WritesDoNotWaitForTheKeeper
                 && !self.nodes[keeper.node.0 as usize].epochs.keep(epoch.id, keeper, &keys)
             {
                 return;

@@ -120,7 +120,7 @@ impl<'a> BinaryRequest<'a> {
                 | Verb::Delete
                 | Verb::Count(_)
         );
-        Key::new(self.key).ok().filter(|_| is_for_item)
+        if is_for_item { Key::new(self.key).ok() } else { None }
     }
 
     /// The name of the text command that does the same, for log lines.

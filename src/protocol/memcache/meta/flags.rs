@@ -180,7 +180,7 @@ impl ReportedTtl {
     /// `stored` is the TTL that the item has now. Its namespace may allow less than was asked for.
     pub(super) fn given(self, old: Option<Ttl>, stored: Option<Ttl>) -> Ttl {
         let asked = old.map_or(self.of_new_item, |old| self.touch.unwrap_or(old));
-        stored.filter(|_| self.is_final).unwrap_or(asked)
+        if self.is_final { stored.unwrap_or(asked) } else { asked }
     }
 }
 

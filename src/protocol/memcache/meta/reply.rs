@@ -136,9 +136,10 @@ pub(in crate::memcache) fn render(
         (_, Op::Get(_), _) => format.write_line(out, MISS),
         (outcome, Op::Store(store), item) => {
             // An append or prepend reports the whole item, and a failed write has no CAS token.
-            let stored = item.filter(|_| outcome == Outcome::Stored);
-            let cas = stored.map_or(0, |item| item.cas);
-            let len = stored.map_or(store.value.len(), |item| item.value_len);
+            let (cas, len) = match item {
+                Some(item) if outcome == Outcome::Stored => (item.cas, item.value_len),
+                _ => (0, store.value.len()),
+            };
             out.extend_from_slice(word_for(outcome));
             format.write_flags(out, |out, letter| match letter {
                 b'c' => flag(out, b'c', cas),
