@@ -399,7 +399,7 @@ impl Client {
                     RequestFailure { why: ClientError::TimedOut, was_sent: true }
                 }
             };
-            self.topology.note_failure();
+            self.topology.mark_outdated();
             if repeat == Repeat::IfNotSent && failure.was_sent {
                 return Err(ClientError::Unconfirmed(Box::new(failure.why)));
             }

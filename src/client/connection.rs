@@ -262,7 +262,7 @@ impl RequestQueue {
         while let Some(end) = memchr::memchr(b'\n', input)
             && let Some(notice) = ChangeNotice::parse(&input[..end])
         {
-            near.note(notice);
+            near.apply_notice(notice);
             input.advance(end + 1);
             self.state.locked().announced = Some(Instant::now());
         }
@@ -290,7 +290,7 @@ impl RequestQueue {
         // So do those that wait for room.
         self.room.close();
         if let Some(near) = &self.near {
-            near.note(ChangeNotice::All);
+            near.apply_notice(ChangeNotice::All);
         }
     }
 }

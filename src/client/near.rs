@@ -32,7 +32,7 @@ pub(super) struct NearCache {
     changes: ChangeCounts,
     flushed: FlushedPrefixes,
     /// Wakes tasks that wait for a change.
-    noted: Notify,
+    invalidated: Notify,
 }
 
 /// The prefixes that were flushed last.
@@ -100,7 +100,7 @@ impl NearCache {
             items: Cache::with_weighter((bytes / TYPICAL_BYTES) as usize, bytes, ItemWeight),
             changes: ChangeCounts::new(KeyBucket::COUNT),
             flushed: FlushedPrefixes::default(),
-            noted: Notify::new(),
+            invalidated: Notify::new(),
         }
     }
 
@@ -130,11 +130,11 @@ impl NearCache {
         let until = earliest()?;
         let changed = async move {
             loop {
-                let noted = self.noted.notified();
+                let invalidated = self.invalidated.notified();
                 if earliest().is_none() {
                     return;
                 }
-                noted.await;
+                invalidated.await;
             }
         };
         Some(async move { timeout_at(until.into(), changed).await.unwrap_or(()) })
@@ -156,18 +156,18 @@ impl NearCache {
 
     /// Drops an item that this client has changed.
     pub(super) fn forget(&self, key: &[u8]) {
-        self.note(ChangeNotice::Bucket(KeyBucket::of(key)));
+        self.apply_notice(ChangeNotice::Bucket(KeyBucket::of(key)));
     }
 
     /// Drops what a node has announced as changed.
-    pub(super) fn note(&self, notice: ChangeNotice) {
+    pub(super) fn apply_notice(&self, notice: ChangeNotice) {
         match notice {
             ChangeNotice::Bucket(bucket) => self.changes.invalidate(bucket.index()),
             ChangeNotice::Prefix(prefix) => self.flushed.add(prefix),
             ChangeNotice::All => self.changes.invalidate_all(),
             ChangeNotice::None => return,
         }
-        self.noted.notify_waiters();
+        self.invalidated.notify_waiters();
     }
 }
 
@@ -223,10 +223,10 @@ mod tests {
     fn a_flush_stays_in_force_after_many_others() {
         let near = NearCache::new(1 << 20);
         near.begin_read(KEY).keep(&reply(None));
-        (0..100).for_each(|_| near.note(flush_of(b"other")));
+        (0..100).for_each(|_| near.apply_notice(flush_of(b"other")));
         assert!(is_kept(&near, 0));
-        near.note(flush_of(b"k"));
-        (0..100).for_each(|byte| near.note(flush_of(&[byte])));
+        near.apply_notice(flush_of(b"k"));
+        (0..100).for_each(|byte| near.apply_notice(flush_of(&[byte])));
         assert!(!is_kept(&near, 0));
     }
 
@@ -238,15 +238,15 @@ mod tests {
             [ChangeNotice::Bucket(KeyBucket::of(KEY)), flush_of(b"ke"), ChangeNotice::All];
         for notice in notices {
             near.begin_read(KEY).keep(&reply(None));
-            near.note(other);
-            near.note(flush_of(b"ko"));
-            near.note(ChangeNotice::None);
+            near.apply_notice(other);
+            near.apply_notice(flush_of(b"ko"));
+            near.apply_notice(ChangeNotice::None);
             assert!(is_kept(&near, 1_000_000));
-            near.note(notice);
+            near.apply_notice(notice);
             assert!(!is_kept(&near, 0));
             // The notice may overtake the reply.
             let read = near.begin_read(KEY);
-            near.note(notice);
+            near.apply_notice(notice);
             read.keep(&reply(None));
             assert!(!is_kept(&near, 0));
         }

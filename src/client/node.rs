@@ -165,7 +165,7 @@ impl ServerNode {
                 return Err(ClientError::refused(why));
             }
             // Changes of what was read before were not announced to this client.
-            near.note(ChangeNotice::All);
+            near.apply_notice(ChangeNotice::All);
         }
         Ok(connection)
     }

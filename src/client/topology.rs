@@ -82,7 +82,7 @@ impl Topology {
     }
 
     /// Has the ring read again soon, because a node failed.
-    pub(super) fn note_failure(&self) {
+    pub(super) fn mark_outdated(&self) {
         self.is_outdated.notify_one();
     }
 

@@ -130,7 +130,7 @@ impl Miniature {
         Some(expiry)
     }
 
-    pub(crate) fn note_use(&mut self, number: KeyNumber) {
+    pub(crate) fn count_use(&mut self, number: KeyNumber) {
         let key = &mut self.keys[usize::from(number)];
         key.uses = (key.uses + 1).min(USES_MAX);
     }
@@ -146,7 +146,7 @@ impl Miniature {
         let old = self.keys[usize::from(number)];
         let (fifo, uses) = match old.residence {
             // The store overwrites such an item in place.
-            Residence::Queued(_) if old.bytes == bytes => return self.note_use(number),
+            Residence::Queued(_) if old.bytes == bytes => return self.count_use(number),
             Residence::Queued(fifo) => (fifo, old.uses),
             Residence::Ghost => (Fifo::Main, 0),
             Residence::Absent => (Fifo::Small, 0),

@@ -204,11 +204,11 @@ impl Simulator {
                 (AccessKind::Delete, _) => miniature.remove(number),
                 (AccessKind::Touch, _) => {
                     miniature.set_expiry(number, item.expiry);
-                    miniature.note_use(number);
+                    miniature.count_use(number);
                 }
                 (AccessKind::Miss, _) if key.may_have_overtaken_miss(now) => {}
                 (AccessKind::Hit | AccessKind::Miss | AccessKind::Update, _) => {
-                    miniature.note_use(number);
+                    miniature.count_use(number);
                 }
             }
         }

@@ -139,7 +139,7 @@ def lock_holders(options, cluster, history):
     for token in tokens:
         history.record(f"token {token}")
     note(f"locks: {len(tokens):,} holders; {failures.total()} attempts failed")
-    note_most_common(failures)
+    print_most_common(failures)
 
 
 def write_untouched_items(node):
@@ -174,7 +174,7 @@ def soak(options, config, cluster, history):
                 stats.sample(cluster.nodes)
                 clients.collect_errors()
         clients.finish(cluster.nodes)
-    note_most_common(clients.errors)
+    print_most_common(clients.errors)
     wait = clients.longest_wait()
     rows = [
         ["faults", ", ".join(f"{count} {name}" for name, count in sorted(injected.items()))],
@@ -188,7 +188,7 @@ def soak(options, config, cluster, history):
     stats.require_conditions(options)
 
 
-def note_most_common(errors):
+def print_most_common(errors):
     for error, count in errors.most_common(12):
         note(f"{count} of {error}")
 

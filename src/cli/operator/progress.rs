@@ -2,7 +2,7 @@
 
 use super::Operator;
 use super::rebalance::{
-    SilentMember, note_silent, paused_nodes, phase, request_progress, silent_members, state,
+    SilentMember, paused_nodes, phase, report_silent, request_progress, silent_members, state,
 };
 use ringcached_report::{RingReport, TransferReport};
 use ringcached_terminal::progress::ProgressDisplay;
@@ -24,7 +24,7 @@ pub(super) fn watch_progress(operator: &Operator) -> Result<Exit, CliError> {
         if ring.transfers.is_empty() && phase(&ring).is_none() {
             drop(progress);
             output::note(state(&ring));
-            return Ok(note_silent(&silent));
+            return Ok(report_silent(&silent));
         }
         progress.start_step(progress_text(&ring, paused_nodes(&report).len()));
         progress.set_done(share.of(&ring, &silent));

@@ -115,7 +115,7 @@ pub(super) fn silent_members(report: &ClusterReport) -> Vec<SilentMember> {
 }
 
 /// Names the members that did not answer on stderr, and chooses the exit code.
-pub(super) fn note_silent(silent: &[SilentMember]) -> Exit {
+pub(super) fn report_silent(silent: &[SilentMember]) -> Exit {
     for SilentMember { node, why } in silent {
         output::note(format_args!("Cannot reach {node}: {why}"));
     }
@@ -140,7 +140,7 @@ fn status(operator: &Operator, format: Format) -> Result<Exit, CliError> {
     if !view.paused.is_empty() {
         output::note(format_args!("Paused on: {}", view.paused.join(", ")));
     }
-    Ok(note_silent(&view.unreached))
+    Ok(report_silent(&view.unreached))
 }
 
 /// Summarizes the state in one line.
@@ -194,7 +194,7 @@ fn change(args: &ReportArgs, pause: bool) -> Result<Exit, CliError> {
     nodes.words("paused", |&(_, paused)| paused.to_owned());
     let change = PauseReport { paused: pause, unreached, nodes: nodes.finish() };
     output::print_table(&change.nodes, &change, args.output)?;
-    Ok(note_silent(&change.unreached))
+    Ok(report_silent(&change.unreached))
 }
 
 /// Sends a request to each member, several at a time.

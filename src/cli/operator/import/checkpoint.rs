@@ -43,7 +43,7 @@ impl Checkpoint {
         self.content.borrow().done.contains(server)
     }
 
-    pub(super) fn note_done(&self, server: &str) -> Result<(), CliError> {
+    pub(super) fn mark_done(&self, server: &str) -> Result<(), CliError> {
         self.content.borrow_mut().done.insert(server.to_owned());
         self.save()
     }

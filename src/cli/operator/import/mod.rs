@@ -114,7 +114,7 @@ async fn run(args: &ImportArgs) -> Result<(ImportSummary, Vec<CliError>), CliErr
         }
         let copier = Copier::new(source, &destination, &throttle, checkpoint.since(), tally);
         copier.copy_all(args.max_idle).await?;
-        checkpoint.note_done(source.address())
+        checkpoint.mark_done(source.address())
     });
     let results = tokio::select! {
         results = join_all(copies) => results,
