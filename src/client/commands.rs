@@ -405,7 +405,7 @@ impl Client {
             }
             attempts += 1;
             if nodes.were_all_asked(attempts) {
-                // A read that asks for a lease can do without it.
+                // A read that asks for the right to recache can do without it.
                 if repeat == Repeat::Hedged && failure.why.is_write_refused() {
                     return Err(failure.why);
                 }

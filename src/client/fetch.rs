@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// Seconds after which another client may compute a value, if the first one has failed without a
-/// word. A client that still computes keeps its lease.
-const LEASE_S: u64 = 5;
+/// word. A client that still computes keeps its right to recache.
+const RECACHE_TTL_S: u64 = 5;
 
-/// How often a client that computes a value extends its lease.
-const LEASE_PAUSE: Duration = Duration::from_secs(1);
+/// How often a client that computes a value extends its right to recache.
+const EXTENSION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Other clients wait no longer than this for a computation, which may hang.
 const FETCH_MAX: Duration = Duration::from_secs(60);
@@ -24,10 +24,10 @@ const FETCH_MAX: Duration = Duration::from_secs(60);
 const LOOK_PAUSES_MS: std::ops::RangeInclusive<u64> = 2..=50;
 
 /// The right of this client to compute a value. Dropping it lets another client try.
-struct FetchLease<'a> {
+struct RecacheRight<'a> {
     client: &'a Client,
     key: WireKey<'a>,
-    /// The version of the item under lease. Zero if there is no lease to end.
+    /// The version of the item to recache. Zero if there is no right to give up.
     version: u64,
     /// The value that is renewed, if there is one.
     old: Option<Bytes>,
@@ -46,9 +46,9 @@ enum FetchPlan<'a, T> {
     /// The item has it.
     Found(T),
     /// This client computes it for all.
-    Compute(FetchLease<'a>),
-    /// This client computes it for itself: the cluster grants no lease, or the client has waited for
-    /// another one that failed.
+    Compute(RecacheRight<'a>),
+    /// This client computes it for itself: the cluster lets nobody recache, or the client has waited
+    /// for another one that failed.
     ComputeAlone,
 }
 
@@ -96,30 +96,30 @@ impl Client {
         {
             return Ok(value);
         }
-        let lease = match self.plan_fetch(form.read, key, renewed_s).await? {
+        let right = match self.plan_fetch(form.read, key, renewed_s).await? {
             FetchPlan::Found(value) => return Ok(value),
-            FetchPlan::Compute(lease) => lease,
+            FetchPlan::Compute(right) => right,
             FetchPlan::ComputeAlone => return Ok((form.write)(fetch().await?)?.0),
         };
-        let fetched = lease.hold_during(fetch()).await;
+        let fetched = right.hold_during(fetch()).await;
         match fetched {
             Ok(value) => {
                 let (value, bytes) = (form.write)(value)?;
-                lease.store(seconds, &bytes).await;
+                right.store(seconds, &bytes).await;
                 Ok(value)
             }
-            Err(why) => lease.old.as_ref().and_then(form.read).ok_or(why),
+            Err(why) => right.old.as_ref().and_then(form.read).ok_or(why),
         }
     }
 
-    /// Waits for the value of an item, or for the lease to compute it.
+    /// Waits for the value of an item, or for the right to compute it.
     async fn plan_fetch<'a, T>(
         &'a self,
         read: fn(&Bytes) -> Option<T>,
         key: WireKey<'a>,
         renewed_s: u64,
     ) -> Result<FetchPlan<'a, T>, ClientError> {
-        // A request for a lease is a write. A plain read also succeeds while writes wait or fail.
+        // Asking to recache is a write. A plain read also succeeds while writes wait or fail.
         let flags = if self.near().is_some() { " v c" } else { " v c t" };
         let mut reply = self.read(key, flags).await?;
         let is_plain = !reply.won && !reply.is_pending;
@@ -131,12 +131,12 @@ impl Client {
         {
             return Ok(FetchPlan::Found(found));
         }
-        // By this version the client knows its lease again if the first reply was lost. Plain
+        // By this version the client knows that it has won even if the first reply was lost. Plain
         // memcacheds may not know the flag.
         let own = if self.is_cluster() { random() } else { 0 };
         let named = if own == 0 { String::new() } else { format!(" E{own}") };
-        let flags = format!(" v c N{LEASE_S} R{renewed_s}{named}");
-        let mut lease = FetchLease { client: self, key, version: own, old: None };
+        let flags = format!(" v c N{RECACHE_TTL_S} R{renewed_s}{named}");
+        let mut right = RecacheRight { client: self, key, version: own, old: None };
         let mut pause_ms = *LOOK_PAUSES_MS.start();
         // The versions of a value that another client computes, and of one that is none for this program.
         let mut awaited = None;
@@ -151,23 +151,23 @@ impl Client {
                     other => other?,
                 };
             }
-            let has_lease = reply.won || own != 0 && reply.version == own;
+            let has_won = reply.won || own != 0 && reply.version == own;
             let version = reply.version;
             let is_pending = reply.is_pending;
             let value =
-                reply.value.take().filter(|value| !value.is_empty() || !has_lease && !is_pending);
-            if has_lease {
-                lease.version = version;
-                lease.old = value;
-                return Ok(FetchPlan::Compute(lease));
+                reply.value.take().filter(|value| !value.is_empty() || !has_won && !is_pending);
+            if has_won {
+                right.version = version;
+                right.old = value;
+                return Ok(FetchPlan::Compute(right));
             }
             if let Some(found) = value.as_ref().and_then(read) {
-                lease.version = 0;
+                right.version = 0;
                 return Ok(FetchPlan::Found(found));
             }
             let seen = if value.is_some() { &mut unfit } else { &mut awaited };
             if seen.replace(version).is_some_and(|before| before != version) {
-                lease.version = 0;
+                right.version = 0;
                 return Ok(FetchPlan::ComputeAlone);
             }
             if value.is_some() {
@@ -188,14 +188,14 @@ fn renewed_s(ttl: Duration) -> u64 {
     (ttl_s / 4).min(10).max(ttl_s / 8)
 }
 
-impl FetchLease<'_> {
-    /// Extends the lease while a computation runs. An extension under way is finished: it might
+impl RecacheRight<'_> {
+    /// Extends the right while a computation runs. An extension under way is finished: it might
     /// otherwise arrive after the value, and replace its time to live.
     async fn hold_during<T>(&self, computation: impl Future<Output = T>) -> T {
         let ended = Notify::new();
         let began = Instant::now();
         let extend = async {
-            while timeout(LEASE_PAUSE, ended.notified()).await.is_err()
+            while timeout(EXTENSION_PAUSE, ended.notified()).await.is_err()
                 && began.elapsed() < FETCH_MAX
             {
                 self.extend().await;
@@ -218,7 +218,7 @@ impl FetchLease<'_> {
         };
         if self.old.is_none() && send(" c").await.is_ok_and(|item| item.version == self.version) {
             // If this fails, another client may compute the value too.
-            let _ = send(&format!(" T{LEASE_S}")).await;
+            let _ = send(&format!(" T{RECACHE_TTL_S}")).await;
         }
     }
 
@@ -233,7 +233,7 @@ impl FetchLease<'_> {
     }
 }
 
-impl Drop for FetchLease<'_> {
+impl Drop for RecacheRight<'_> {
     fn drop(&mut self) {
         let Ok(runtime) = Handle::try_current() else { return };
         if self.version == 0 {

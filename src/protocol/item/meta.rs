@@ -17,7 +17,7 @@ pub struct Meta {
     pub version: Version,
     /// The CAS token that clients compare. It equals the version unless a client chose its own.
     pub cas: u64,
-    /// The state of the item's recache lease.
+    /// Whether the item is stale, and whether a client is recaching it.
     pub recache: RecacheState,
     /// Whether the item has been read since it was written.
     pub fetched: bool,
@@ -25,7 +25,7 @@ pub struct Meta {
     pub accessed_s: u32,
 }
 
-/// The recache lease of an item: whether one client is about to replace its value.
+/// Whether one client has the right to recache an item, which means to replace its value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecacheState {
     /// The value was marked stale. It is served until a fresh one is stored.

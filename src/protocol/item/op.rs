@@ -95,14 +95,14 @@ impl<'a> Op<'a> {
 pub struct Get {
     /// The new expiry of the item, if it should change.
     pub touch: Option<Expiry>,
-    /// The terms of a recache lease. The classic commands never set them.
+    /// When this reader wins the right to recache. The classic commands never ask for it.
     pub recache: Option<RecacheTerms>,
     /// Do not mark the item as read.
     pub unseen: bool,
 }
 
-/// The terms of a recache lease. When readers find an item missing, stale or close to its expiry,
-/// one of them wins and has to fetch a fresh value.
+/// The terms for winning the right to recache. When readers find an item missing, stale or close to
+/// its expiry, one of them wins and has to fetch a fresh value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecacheTerms {
     /// Create a missing item with this expiry and an empty value. The reader that creates it wins.
@@ -180,7 +180,7 @@ pub struct Delete {
     pub compare: Option<u64>,
     /// The new CAS token of an item that is kept.
     pub cas: Option<u64>,
-    /// Keep the item and mark it stale. The next reader with a lease wins.
+    /// Keep the item and mark it stale. The next reader that offers to recache it wins.
     pub invalidate: bool,
     /// Keep the item without its value.
     pub drop_value: bool,
@@ -236,8 +236,8 @@ pub struct ReplicatedBody<'a> {
     pub flags: u32,
     /// The CAS token.
     pub cas: u64,
-    /// The state of the recache lease.
-    pub lease: RecacheState,
+    /// Whether the item is stale, and whether a client is recaching it.
+    pub recache: RecacheState,
     /// The value.
     pub value: &'a [u8],
 }

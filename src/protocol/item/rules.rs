@@ -22,7 +22,7 @@ pub struct ExistingItem {
 pub enum Outcome {
     /// The item exists, or was just created for the reader that won it.
     Found {
-        /// This reader has won the recache lease, and should fetch a fresh value.
+        /// This reader has won the right to recache, and should fetch a fresh value.
         won: bool,
         /// Another reader won it before.
         lost: bool,
@@ -59,11 +59,11 @@ pub enum Effect<'a> {
     Leave,
     /// Replace the item.
     Write(ItemDraft<'a>),
-    /// Keep the item and its version, but change its expiry and lease.
+    /// Keep the item and its version, but change its expiry and recache state.
     Amend {
         /// The new expiry.
         expiry: Expiry,
-        /// The new state of the recache lease.
+        /// The new recache state.
         recache: RecacheState,
     },
     /// Delete the item.
@@ -79,8 +79,8 @@ pub struct ItemDraft<'a> {
     pub expiry: Expiry,
     /// The CAS token, if the client chooses it.
     pub cas: Option<u64>,
-    /// The state of the recache lease.
-    pub lease: RecacheState,
+    /// Whether the item is stale, and whether a client is recaching it.
+    pub recache: RecacheState,
     /// The value.
     pub value: NewValue<'a>,
 }
@@ -140,7 +140,7 @@ impl<'a> Ruling<'a> {
     }
 }
 
-/// Whether a read with this result needs no change to the item: no new expiry, no lease to grant
+/// Whether a read with this result needs no change to the item: no new expiry, no recache to grant
 /// and no item to create.
 #[inline]
 #[must_use]
@@ -148,8 +148,8 @@ pub fn reads_only(get: &Get, found: Option<&Meta>, now: Timestamp) -> bool {
     match (found, get.recache) {
         _ if get.touch.is_some() && found.is_some() => false,
         (_, None) => true,
-        (None, Some(lease)) => lease.vivify.is_none(),
-        (Some(meta), Some(lease)) => !wins(lease.recache_s, meta, now),
+        (None, Some(terms)) => terms.vivify.is_none(),
+        (Some(meta), Some(terms)) => !wins(terms.recache_s, meta, now),
     }
 }
 
@@ -173,21 +173,21 @@ pub fn decide<'a>(op: &Op<'a>, old: Option<&ExistingItem>, now: Timestamp) -> Ru
 
 fn read<'a>(get: &Get, old: Option<&ExistingItem>, now: Timestamp) -> Ruling<'a> {
     let Some(ExistingItem { meta, .. }) = old else { return read_nothing(get) };
-    let won = get.recache.is_some_and(|lease| wins(lease.recache_s, meta, now));
+    let won = get.recache.is_some_and(|terms| wins(terms.recache_s, meta, now));
     let outcome = Outcome::Found { won, lost: meta.recache.won };
     if get.touch.is_none() && !won {
         return Ruling::leave(outcome);
     }
-    let lease = RecacheState { won: meta.recache.won || won, ..meta.recache };
+    let recache = RecacheState { won: meta.recache.won || won, ..meta.recache };
     let expiry = get.touch.unwrap_or(meta.expiry);
-    Ruling { effect: Effect::Amend { expiry, recache: lease }, outcome }
+    Ruling { effect: Effect::Amend { expiry, recache }, outcome }
 }
 
 fn read_nothing<'a>(get: &Get) -> Ruling<'a> {
     match get.recache {
         Some(RecacheTerms { vivify: Some(expiry), cas, .. }) => {
-            let lease = RecacheState { stale: false, won: true };
-            let draft = ItemDraft { flags: 0, expiry, cas, lease, value: NewValue::Bytes(b"") };
+            let recache = RecacheState { stale: false, won: true };
+            let draft = ItemDraft { flags: 0, expiry, cas, recache, value: NewValue::Bytes(b"") };
             Ruling::write(draft, Outcome::Found { won: true, lost: false })
         }
         _ => Ruling::leave(Outcome::NotFound),
@@ -239,7 +239,7 @@ fn fresh<'a>(store: &StoreOp<'a>) -> ItemDraft<'a> {
         flags: store.flags,
         expiry: store.expiry,
         cas: store.cas,
-        lease: RecacheState::default(),
+        recache: RecacheState::default(),
         value: NewValue::Bytes(store.value),
     }
 }
@@ -261,10 +261,10 @@ fn write_over<'a>(store: &StoreOp<'a>, old: &ExistingItem) -> Ruling<'a> {
 }
 
 /// The item for a value with an older token than the present one. It keeps the present expiry and
-/// lease winner until a fresh value arrives.
+/// recache winner until a fresh value arrives.
 fn stale<'a>(store: &StoreOp<'a>, old: &Meta) -> ItemDraft<'a> {
-    let lease = RecacheState { stale: true, won: old.recache.won };
-    ItemDraft { expiry: old.expiry, lease, ..fresh(store) }
+    let recache = RecacheState { stale: true, won: old.recache.won };
+    ItemDraft { expiry: old.expiry, recache, ..fresh(store) }
 }
 
 fn extend<'a>(
@@ -281,8 +281,8 @@ fn extend<'a>(
 
 /// The old item's flags and expiry with a new value and CAS token.
 fn kept<'a>(old: &Meta, cas: Option<u64>, value: NewValue<'a>) -> ItemDraft<'a> {
-    let lease = RecacheState::default();
-    ItemDraft { flags: old.flags, expiry: old.expiry, cas, lease, value }
+    let recache = RecacheState::default();
+    ItemDraft { flags: old.flags, expiry: old.expiry, cas, recache, value }
 }
 
 fn delete_item<'a>(delete: &Delete, old: Option<&ExistingItem>) -> Ruling<'a> {
@@ -298,8 +298,8 @@ fn delete_item<'a>(delete: &Delete, old: Option<&ExistingItem>) -> Ruling<'a> {
     // As in memcached, an item that loses its value loses its expiry too.
     let expiry = if delete.drop_value { Expiry::Never } else { meta.expiry };
     let expiry = delete.expiry.unwrap_or(expiry);
-    let lease = RecacheState { stale: delete.invalidate, won: false };
-    Ruling::write(ItemDraft { flags, expiry, cas: delete.cas, lease, value }, Outcome::Deleted)
+    let recache = RecacheState { stale: delete.invalidate, won: false };
+    Ruling::write(ItemDraft { flags, expiry, cas: delete.cas, recache, value }, Outcome::Deleted)
 }
 
 fn count_item<'a>(count: &Count, old: Option<&ExistingItem>) -> Ruling<'a> {
@@ -320,21 +320,21 @@ fn count_item<'a>(count: &Count, old: Option<&ExistingItem>) -> Ruling<'a> {
     let value = NewValue::Number { number, width: old.value_len };
     let draft = kept(&old.meta, count.cas, value);
     let expiry = count.touch.unwrap_or(draft.expiry);
-    // A number that does not fit in the old item creates a new one, without a stale mark or a lease
-    // winner.
-    let lease = if value.len(old.value_len) > old.value_len {
+    // A number that does not fit in the old item creates a new one, without a stale mark or a
+    // recache winner.
+    let recache = if value.len(old.value_len) > old.value_len {
         RecacheState::default()
     } else {
         old.meta.recache
     };
     let outcome = Outcome::Counted { number, created: false };
-    Ruling::write(ItemDraft { expiry, lease, ..draft }, outcome)
+    Ruling::write(ItemDraft { expiry, recache, ..draft }, outcome)
 }
 
 fn count_from<'a>(count: &Count) -> Ruling<'a> {
     let Some((number, expiry)) = count.vivify else { return Ruling::leave(Outcome::NotFound) };
     let value = NewValue::Number { number, width: 0 };
-    let lease = RecacheState::default();
-    let draft = ItemDraft { flags: 0, expiry, cas: count.cas, lease, value };
+    let recache = RecacheState::default();
+    let draft = ItemDraft { flags: 0, expiry, cas: count.cas, recache, value };
     Ruling::write(draft, Outcome::Counted { number, created: true })
 }

@@ -223,7 +223,7 @@ fn a_short_stall_delays_no_computation_for_long() {
         };
         let (fetched, resumed) = tokio::join!(all, resume);
         assert!(fetched.iter().all(Result::is_ok), "{fetched:?}");
-        // A client that failed to recognize its own lease would wait until it expires.
+        // A client that failed to recognize its own right to recache would wait until it expires.
         assert!(resumed.elapsed() < Duration::from_secs(4), "{:?}", resumed.elapsed());
         Ok(())
     });

@@ -196,7 +196,7 @@ fn an_add_that_is_refused_until_its_timeout_is_not_unconfirmed() {
 }
 
 #[test]
-fn a_refused_lease_ends_at_once() {
+fn a_refused_recache_ends_at_once() {
     static REFUSALS: AtomicUsize = AtomicUsize::new(0);
     let server = plain_server(|line| {
         if !line.contains(" N") {
@@ -216,7 +216,7 @@ fn a_refused_lease_ends_at_once() {
 
 #[test]
 #[ignore = "full suite"]
-fn a_query_goes_on_while_its_lease_is_extended() {
+fn a_query_goes_on_while_its_right_to_recache_is_extended() {
     static EXTENDING: Notify = Notify::const_new();
     static WENT_ON: Barrier = Barrier::new(2);
     static EXTENSIONS: AtomicUsize = AtomicUsize::new(0);

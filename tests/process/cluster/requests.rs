@@ -102,12 +102,12 @@ fn increments_count_exactly_once() {
 
 #[test]
 #[ignore = "full suite"]
-fn leases_have_one_winner_in_the_cluster() {
+fn recaches_have_one_winner_in_the_cluster() {
     let cluster = Cluster::builder().nodes(3).start();
     for number in 0..20 {
-        let request = format!("mg lease{number} v N30\r\nget none\r\n");
+        let request = format!("mg recache{number} v N30\r\nget none\r\n");
         let wins = |node: &&Node| node.connect().lines(&request)[0].ends_with('W');
         let winners = cluster.iter().filter(wins);
-        assert_eq!(winners.count(), 1, "lease{number}");
+        assert_eq!(winners.count(), 1, "recache{number}");
     }
 }

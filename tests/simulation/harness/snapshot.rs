@@ -94,10 +94,10 @@ impl Snapshot {
             store.forgotten().raise(slot, version);
         }
         for Item { key, version, expiry, body } in &self.items {
-            let body = body.as_ref().map(|(flags, cas, lease, value)| ReplicatedBody {
+            let body = body.as_ref().map(|(flags, cas, recache, value)| ReplicatedBody {
                 flags: *flags,
                 cas: *cas,
-                lease: *lease,
+                recache: *recache,
                 value,
             });
             let expiry = expiry.by_other_clock(self.at.unwrap_or(now), now);

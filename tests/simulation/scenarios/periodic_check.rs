@@ -1,6 +1,8 @@
 //! The periodic check (anti-entropy) makes different copies equal, and restores nothing that an owner
 //! has forgotten.
 
+
+use crate::{FIVE, THREE};
 use crate::harness::client::Client;
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::{Faults, Kind};
@@ -8,10 +10,7 @@ use crate::harness::run::{Plan, advance, ask, run, wait_until_settled};
 use crate::harness::workload::Mix;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
-use crate::{FIVE, THREE};
-use ringcached_protocol::item::{
-    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
-};
+use ringcached_protocol::item::{Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
 
 /// Time for one check.
 const ROUND_MS: u64 = 245_000;
@@ -35,8 +34,8 @@ fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&[u8]>)
     let version = Version((now.unix_ms() - age_ms) << 21);
     let flags = 0;
     let cas = version.0;
-    let lease = RecacheState::default();
-    let body = value.map(|value| ReplicatedBody { flags, cas, lease, value });
+    let recache = RecacheState::default();
+    let body = value.map(|value| ReplicatedBody { flags, cas, recache, value });
     let hash = up.parts.view.reader().view().hash(key.as_bytes());
     let item = ReplicatedItem { version, expiry: Expiry::Never, body };
     let _ = up.parts.store.merge(
