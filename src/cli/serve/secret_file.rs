@@ -4,12 +4,13 @@ use crate::secret::describe;
 use ringcached_credentials::{Keyring, KeyringText};
 use ringcached_node::NodeStatus;
 use ringcached_terminal::CliError;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io, thread};
 use tracing::{info, warn};
 
-/// How often the file is read. Watching it through the kernel would miss Kubernetes' swap of a link.
+/// How often the file is checked. Watching it through the kernel would miss Kubernetes' swap of a link.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);
 
 /// The file with the secret, and the keyring that the node has made of it.
@@ -28,14 +29,19 @@ impl SecretFile {
     /// Takes each step of a rotation as soon as the file has it and it is safe, for as long as the process runs.
     pub(super) fn watch(self, node: NodeStatus) -> io::Result<()> {
         let watch = move || {
-            let mut last_modified = None;
+            let mut last_stamp = None;
             let mut last_refusal = None;
+            let mut is_applied = false;
             loop {
                 thread::sleep(WATCH_PERIOD);
                 // A file that has just changed may not be complete yet.
-                let modified = fs::metadata(&self.path).and_then(|file| file.modified()).ok();
-                if modified.is_none() || modified != last_modified {
-                    last_modified = modified;
+                let stamp = self.stamp();
+                if stamp.is_none() || stamp != last_stamp {
+                    last_stamp = stamp;
+                    is_applied = false;
+                    continue;
+                }
+                if is_applied {
                     continue;
                 }
                 let refusal = self.take_step(&node).err().map(|why| why.to_string());
@@ -44,10 +50,19 @@ impl SecretFile {
                 {
                     warn!("this node keeps its secret for now: {why}");
                 }
+                // A step that was refused may become safe once other nodes have caught up.
+                is_applied = refusal.is_none();
                 last_refusal = refusal;
             }
         };
         thread::Builder::new().name("secret-file".to_owned()).spawn(watch).map(drop)
+    }
+
+    /// Differs after every change to the file. The time of modification would not do, because
+    /// `cp -p` and some deployment tools set it.
+    fn stamp(&self) -> Option<(u64, i64, i64)> {
+        let file = fs::metadata(&self.path).ok()?;
+        Some((file.ino(), file.ctime(), file.ctime_nsec()))
     }
 
     fn take_step(&self, node: &NodeStatus) -> Result<(), CliError> {
