@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
 use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
 /// `RINGCACHED_MEMORY` sets `--memory`, and so on.
@@ -93,8 +93,8 @@ pub(super) fn complete(
 }
 
 fn open_file(matches: &ArgMatches) -> Result<ConfigFile, CliError> {
-    let named = matches.get_one::<PathBuf>(FILE_OPTION).cloned();
-    let path = named.or(variable(FILE_OPTION)?.map(|(_, path)| path.into()));
+    let named = matches.get_one::<PathBuf>(FILE_OPTION);
+    let path = named_path(FILE_OPTION, named.map(PathBuf::as_path))?;
     Ok(path.map(|path| ConfigFile::open(&path)).transpose()?.unwrap_or_default())
 }
 
@@ -181,6 +181,11 @@ pub(super) fn variable(option: &str) -> Result<Option<(String, String)>, CliErro
         Err(env::VarError::NotPresent) => Ok(None),
         Err(why) => Err(CliError::usage(format!("{name}: {why}"))),
     }
+}
+
+/// The path that an option has on the command line, or else in its environment variable.
+pub(super) fn named_path(option: &str, flag: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
+    Ok(flag.map(Path::to_owned).or(variable(option)?.map(|(_, path)| path.into())))
 }
 
 /// Kubernetes sets `RINGCACHED_PORT` to an address if a service has this name.

@@ -1,5 +1,6 @@
 //! Finds the cluster's secret and passwords, for a node and for the commands that talk to one.
 
+use crate::options;
 use ringcached_credentials::{Keyring, KeyringText};
 use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
@@ -11,19 +12,15 @@ use std::path::{Path, PathBuf};
 /// Environment variable for the secret, as an alternative to a file.
 pub(crate) const SECRET_VARIABLE: &str = "RINGCACHED_SECRET";
 
-/// Environment variable for `--secret-file`, which commands read as well: those in a node's container
-/// then need no option.
-const SECRET_FILE_VARIABLE: &str = "RINGCACHED_SECRET_FILE";
-
-/// The file with the cluster's secret: the one that was named, or the one in the environment.
-pub(crate) fn secret_file(named: Option<&Path>) -> Option<PathBuf> {
-    let variable = env::var_os(SECRET_FILE_VARIABLE).filter(|path| !path.is_empty());
-    named.map(Path::to_owned).or(variable.map(PathBuf::from))
+/// The file with the cluster's secret: the one that was named, or the one in the environment, so that
+/// commands in a node's container need no option.
+pub(crate) fn secret_file(named: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
+    options::named_path("secret-file", named)
 }
 
 /// The cluster's secret, from the file or the environment.
 pub(crate) fn keyring(file: Option<&Path>) -> Result<Option<Keyring>, CliError> {
-    let text = match (secret_file(file), env::var(SECRET_VARIABLE)) {
+    let text = match (secret_file(file)?, env::var(SECRET_VARIABLE)) {
         (Some(path), _) => KeyringText::read(&path),
         (None, Ok(text)) => KeyringText::parse(&text),
         (None, Err(env::VarError::NotPresent)) => return Ok(None),

@@ -159,7 +159,7 @@ impl NodeFiles {
     }
 
     fn named_config(&self) -> Result<Option<PathBuf>, CliError> {
-        Ok(self.config.clone().or(options::variable(FILE_OPTION)?.map(|(_, path)| path.into())))
+        options::named_path(FILE_OPTION, self.config.as_deref())
     }
 
     fn config_path(&self) -> Result<Option<PathBuf>, CliError> {

@@ -113,7 +113,7 @@ impl ServePlan {
         if config.cluster.is_some() && secret.as_ref().is_some_and(|secret| !secret.has_seed()) {
             warnings.push(NO_SEED.to_owned());
         }
-        let secret_file = secret_source::secret_file(args.cluster.secret_file.as_deref());
+        let secret_file = secret_source::secret_file(args.cluster.secret_file.as_deref())?;
         let secret_file =
             secret_file.zip(secret).and_then(|(path, keyring)| SecretFile::new(path, keyring));
         Ok(Self { config, admin, no_peers, secret_file, warnings, remarks })
