@@ -108,8 +108,9 @@ impl ServePlan {
         let mut warnings = warnings(args, &config);
         warnings.extend(extended.warnings);
         warnings.extend(addresses::warnings(&args.listen));
-        warnings
-            .extend(config.settings.users.iter().flat_map(|users| users::warnings(args, users)));
+        if let Some(users) = &config.settings.users {
+            warnings.extend(users::warnings(args, users, config.tls.as_ref()));
+        }
         if config.cluster.is_some() && secret.as_ref().is_some_and(|secret| !secret.has_seed()) {
             warnings.push(NO_SEED.to_owned());
         }

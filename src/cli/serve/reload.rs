@@ -7,6 +7,7 @@ use crate::config_file::remotes;
 use crate::getopt::CommandLine;
 use crate::{node_options, options};
 use ringcached_admin::Configuration;
+use ringcached_credentials::TlsFiles;
 use ringcached_namespace::DEFAULT_NAMESPACE;
 use ringcached_node::{
     ClusterOptions, NodeStatus, PrefixListener, Relay, Running, ServerConfig, Users,
@@ -29,6 +30,8 @@ pub(super) struct Reloader {
     picked: Vec<(&'static str, Option<String>)>,
     prefix_listeners: Vec<PrefixListener>,
     users: Option<Users>,
+    /// The files that the node was started with. Other paths need a restart.
+    tls: Option<TlsFiles>,
     secrets: Secrets,
     node: NodeStatus,
     relay: Arc<Relay>,
@@ -88,6 +91,7 @@ impl Reloader {
             picked,
             prefix_listeners: config.prefix_listeners,
             users: config.settings.users,
+            tls: config.tls,
             secrets,
             node: running.panel(None),
             relay: running.relay(),
@@ -126,7 +130,7 @@ impl Reloader {
         if let Some(users) = &self.users {
             report.renewed.push(numbers::counted(new_users.len(), "user"));
             users.replace(new_users);
-            report.renewed.extend(users::warnings(args, users));
+            report.renewed.extend(users::warnings(args, users, self.tls.as_ref()));
         } else if !new_users.is_empty() {
             report.needs_restart.push("the first users".to_owned());
         }

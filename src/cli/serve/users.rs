@@ -2,7 +2,7 @@
 
 use super::args::ServeArgs;
 use crate::config_file;
-use ringcached_credentials::SECRETS_FILE_BYTES_MAX;
+use ringcached_credentials::{SECRETS_FILE_BYTES_MAX, TlsFiles};
 use ringcached_namespace::NamespaceList;
 use ringcached_node::{Password, Rights, User, Users};
 use ringcached_terminal::CliError;
@@ -46,7 +46,7 @@ fn parse_lines(text: &[u8]) -> Result<Vec<User>, usize> {
 }
 
 /// Warnings about what the files may not be meant to do. memcached reads a public file too.
-pub(super) fn warnings(args: &ServeArgs, users: &Users) -> Vec<String> {
+pub(super) fn warnings(args: &ServeArgs, users: &Users, tls: Option<&TlsFiles>) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(path) = &args.auth_file
         && fs::metadata(path).is_ok_and(|file| ringcached_credentials::is_public(path, &file))
@@ -56,8 +56,7 @@ pub(super) fn warnings(args: &ServeArgs, users: &Users) -> Vec<String> {
             "warning: -Y {path}: everyone on this machine can read it; run `chmod o= {path}`"
         ));
     }
-    let trusts_a_ca = args.tls_ca.is_some()
-        || args.extended.iter().any(|option| option.starts_with("ssl_ca_cert"));
+    let trusts_a_ca = tls.is_some_and(|files| files.client_ca.is_some());
     if let Some(name) = users.needs_certificate()
         && !trusts_a_ca
     {
