@@ -61,8 +61,7 @@ pub(super) fn is_admin_port(address: &str) -> Result<bool, CliError> {
 
 /// The admin address of another node of this machine, if the one at this port is down.
 fn neighbour(port: u16) -> Option<String> {
-    let mut others = (port + 1..=port + PORTS_TRIED).map(|port| format!("127.0.0.1:{port}"));
-    others.find(|other| {
+    local_addresses(port).skip(1).map(|other| other.to_string()).find(|other| {
         let answer =
             http::send_request(other, &Method::GET, "/livez", &AdminCredentials::default());
         answer.is_ok_and(|answer| answer.status == 200)
@@ -72,15 +71,18 @@ fn neighbour(port: u16) -> Option<String> {
 /// The admin address of the node on this machine that was started with this config file.
 pub(super) fn node_with_config(file: &Path) -> Option<SocketAddr> {
     let file = [fs::canonicalize(file).ok()?.display().to_string()];
-    let mut addresses = (ADMIN_PORT..=ADMIN_PORT + PORTS_TRIED)
-        .map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    addresses.find(|address| {
+    local_addresses(ADMIN_PORT).find(|address| {
         let config =
             Operator::without_secret(address.to_string()).get::<ConfigReport>("/v1/config");
         config.is_ok_and(|config| {
             config.options.iter().any(|option| option.name == FILE_OPTION && option.values == file)
         })
     })
+}
+
+/// Where nodes of this machine listen if each takes the next free port, beginning with `first`.
+fn local_addresses(first: u16) -> impl Iterator<Item = SocketAddr> {
+    (first..=first + PORTS_TRIED).map(|port| (Ipv4Addr::LOCALHOST, port).into())
 }
 
 /// Asks a client port for the admin port of its node.
