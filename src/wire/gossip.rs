@@ -286,9 +286,12 @@ impl GossipMessage<'_> {
 pub struct GossipDecodeError;
 
 /// Encodes a part of a SWIM message.
+///
+/// # Panics
+/// If an encoder fails for a reason of its own, which derived ones never do.
 #[must_use]
 pub fn encode_swim(part: &impl Encode) -> Vec<u8> {
-    bincode::encode_to_vec(part, config::standard()).unwrap_or_default()
+    bincode::encode_to_vec(part, config::standard()).expect("writing to a vector cannot fail")
 }
 
 /// Decodes a SWIM header, and returns the number of bytes that it took.
@@ -313,9 +316,12 @@ fn decode_swim<T: Decode<()>>(bytes: &[u8]) -> Result<(T, usize), GossipDecodeEr
 }
 
 /// Encodes a gossip message.
+///
+/// # Panics
+/// If an encoder fails for a reason of its own, which derived ones never do.
 #[must_use]
 pub fn encode_gossip(message: &GossipMessage<'_>) -> Vec<u8> {
-    bincode::encode_to_vec(message, config::standard()).unwrap_or_default()
+    bincode::encode_to_vec(message, config::standard()).expect("writing to a vector cannot fail")
 }
 
 /// Decodes a gossip message.
