@@ -72,7 +72,8 @@ impl Backlog {
     /// What to send after the entry with number `sent`: one flush, or up to `keys_max` keys.
     pub(crate) fn batch_after(&self, sent: u64, keys_max: usize) -> Vec<Invalidation> {
         let from = self.entries.partition_point(|entry| entry.number <= sent);
-        let keys = self.entries.range(from..).take(keys_max).take_while(|it| it.key.is_some());
+        let keys =
+            self.entries.range(from..).take(keys_max).take_while(|entry| entry.key.is_some());
         self.entries.range(from..).take(keys.count().max(1)).cloned().collect()
     }
 
@@ -158,7 +159,7 @@ mod tests {
     fn a_flush_replaces_a_full_queue_and_is_as_old_as_that() {
         let mut backlog = Backlog::default();
         let overflows =
-            [1, 2, 3, 4, 5].map(|it| backlog.push(entry(it, Some("k")), ROOM_FOR_THREE));
+            [1, 2, 3, 4, 5].map(|number| backlog.push(entry(number, Some("k")), ROOM_FOR_THREE));
         assert_eq!(overflows, [false, false, false, true, false]);
         // The acknowledgement of what was in flight does not cancel it.
         backlog.acknowledge(3);

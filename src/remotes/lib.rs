@@ -2,7 +2,7 @@
 //! the clusters of other regions.
 //!
 //! This module has the state that all threads share. Workers add to the [`RemoteOutbox`], and never wait for
-//! a remote unless they look up a miss there. The connections belong to [`crate::relay`].
+//! a remote unless they look up a miss there. The connections belong to the relay thread.
 
 mod backlog;
 pub(crate) mod config;
@@ -14,11 +14,6 @@ mod peer_outbox;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::Invalidation;
-pub use config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemoteTarget, RemotesConfig};
-pub use inbound::StaleReason;
-pub use lookup::{LookupSource, look_up};
-pub use outbox::{ClusterFacts, OutboxEvent};
 
 use outbox::{ClusterProgress, RemoteOutbox};
 use ringcached_protocol::item::{Timestamp, Version};
@@ -28,10 +23,16 @@ use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
 use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+
+pub use backlog::Invalidation;
+pub use config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemoteTarget, RemotesConfig};
+pub use inbound::StaleReason;
+pub use lookup::{LookupSource, look_up};
+pub use outbox::{ClusterFacts, OutboxEvent};
 
 /// A write gets its version a moment before it is queued, and the clocks of nodes differ a little.
 const CLOCK_SLACK: Duration = Duration::from_secs(1);
@@ -156,7 +157,7 @@ impl Remotes {
         }
     }
 
-    /// Notes that all items were dropped for the sake of another cluster. The fleet may have them too.
+    /// Records that all items were dropped for the sake of another cluster. The fleet may have them too.
     pub fn queue_drop(&self, now: Timestamp) {
         self.state.locked().outbox.push(None, KeyChange::FromRemote, now);
         self.queued.notify_waiters();
@@ -187,12 +188,12 @@ impl Remotes {
         batch
     }
 
-    /// Notes that a target has executed a batch, and all before it.
+    /// Records that a target has executed a batch, and all before it.
     pub fn acknowledge(&self, target: u64, last: &Invalidation) {
         self.state.locked().outbox.acknowledge(target, last);
     }
 
-    /// Notes why a target cannot be reached, or that it can. Returns the previous reason.
+    /// Records why a target cannot be reached, or that it can. Returns the previous reason.
     pub fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
         self.state.locked().outbox.set_error(target, error)
     }
@@ -223,10 +224,10 @@ impl Remotes {
         self.state.locked().outbox.report(now)
     }
 
-    pub fn note_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
+    pub fn receive_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
         if self.has_targets() {
             let mut state = self.state.locked();
-            let events = state.outbox.note_report(from, report, now);
+            let events = state.outbox.receive_report(from, report, now);
             state.events.extend(events);
         }
     }
@@ -241,11 +242,11 @@ impl Remotes {
         self.state.locked().outbox.progress(target, now)
     }
 
-    pub fn note_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
+    pub fn receive_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
         let current_until = now - Duration::from_millis(heartbeat.lag_ms);
         let region = RemoteTarget::id_of(heartbeat.name);
         let outbox = &mut self.state.locked().outbox;
-        outbox.note_heartbeat(region, current_until, heartbeat.history);
+        outbox.receive_heartbeat(region, current_until, heartbeat.history);
     }
 
     pub fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
@@ -295,7 +296,8 @@ impl Remotes {
 
     /// The version that an item has to be imported with if it is read from a target after this call.
     pub fn import_version(&self, target: u64, now: Timestamp) -> Version {
-        self.progress(target, now).map_or(Version::ZERO, |it| first_version_after(it.current_until))
+        self.progress(target, now)
+            .map_or(Version::ZERO, |progress| first_version_after(progress.current_until))
     }
 
     /// Makes a server available for lookups, until the guard is dropped.
@@ -329,6 +331,8 @@ pub struct SourceGuard<'a> {
 
 impl Drop for SourceGuard<'_> {
     fn drop(&mut self) {
-        self.remotes.sources.update(|sources| sources.retain(|it| !Arc::ptr_eq(it, &self.source)));
+        self.remotes
+            .sources
+            .update(|sources| sources.retain(|source| !Arc::ptr_eq(source, &self.source)));
     }
 }

@@ -1,5 +1,6 @@
 //! Asks the servers of the old fleet for keys that this cluster lacks.
 
+
 use futures_util::future::{Either, join_all, select};
 use ringcached_client::internal::{RemoteItem, RemoteServer};
 use std::pin::pin;
@@ -30,8 +31,8 @@ impl LookupSource {
         self.is_slow.load(Ordering::Relaxed)
     }
 
-    /// Notes how long a heartbeat has taken.
-    pub fn note_round_trip(&self, time: Duration) {
+    /// Records how long a heartbeat has taken.
+    pub fn record_round_trip(&self, time: Duration) {
         self.is_slow.store(time > self.timeout, Ordering::Relaxed);
     }
 

@@ -8,6 +8,7 @@
 //! A node that stops hands its entries over to other nodes, its heirs. Without heirs, it keeps them in
 //! its warm file. Its last report says which it was, so nobody has to guess.
 
+
 use crate::backlog::{Backlog, Invalidation};
 use crate::config::{RemoteTarget, RemotesConfig};
 use crate::history::OutboxHistory;
@@ -16,9 +17,7 @@ use crate::peer_outbox::{PeerOutbox, flush_from};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
-use ringcached_wire::{
-    KeyChange, OutboxEntries, OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
-};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -144,7 +143,7 @@ impl RemoteOutbox {
         now: Timestamp,
     ) -> Option<QueuedChange> {
         let mut queues =
-            self.queues.iter_mut().filter(|it| it.target.wants(key, change)).peekable();
+            self.queues.iter_mut().filter(|queue| queue.target.wants(key, change)).peekable();
         queues.peek()?;
         self.last_number += 1;
         let number = self.last_number;
@@ -160,7 +159,7 @@ impl RemoteOutbox {
         let QueuedChange { number, change } = queued;
         let entry = Invalidation { number, made: now, change, key: Some(key.into()) };
         let peer = self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now));
-        for queue in self.queues.iter().filter(|it| it.target.wants(Some(key), change)) {
+        for queue in self.queues.iter().filter(|queue| queue.target.wants(Some(key), change)) {
             peer.keep(queue.target.id(), entry.clone(), self.queue_bytes);
         }
     }
@@ -169,10 +168,12 @@ impl RemoteOutbox {
 
     /// See [`Backlog::batch_after`].
     pub(crate) fn batch_after(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
-        self.queue(target).map(|it| it.backlog.batch_after(sent, keys_max)).unwrap_or_default()
+        self.queue(target)
+            .map(|queue| queue.backlog.batch_after(sent, keys_max))
+            .unwrap_or_default()
     }
 
-    /// Notes that a target has executed a batch, and all before it.
+    /// Records that a target has executed a batch, and all before it.
     pub(crate) fn acknowledge(&mut self, target: u64, last: &Invalidation) {
         if let Some(queue) = self.queue_mut(target) {
             queue.delivered += queue.backlog.acknowledge(last.number) as u64;
@@ -180,7 +181,7 @@ impl RemoteOutbox {
         }
     }
 
-    /// Notes why a target cannot be reached, or that it can. Returns the previous reason.
+    /// Records why a target cannot be reached, or that it can. Returns the previous reason.
     pub(crate) fn set_error(&mut self, target: u64, error: Option<String>) -> Option<String> {
         mem::replace(&mut self.queue_mut(target)?.error, error)
     }
@@ -213,7 +214,7 @@ impl RemoteOutbox {
         }
     }
 
-    pub(crate) fn note_report(
+    pub(crate) fn receive_report(
         &mut self,
         from: NodeId,
         report: &OutboxReport,
@@ -224,7 +225,7 @@ impl RemoteOutbox {
             self.adopt(from);
             self.judge(from, Ending::Certain, now, &mut events);
         }
-        self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now)).note_report(report, now);
+        self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now)).receive_report(report, now);
         if report.state == OutboxState::HandedOver {
             self.underreplicated_until = now;
         }
@@ -256,12 +257,12 @@ impl RemoteOutbox {
         for &owner in &self.cluster.owners {
             let peer = self.peers.entry(owner).or_insert_with(|| PeerOutbox::new(now));
             if peer.silence(now) >= ADOPT_AFTER {
-                peer.note_absence(now);
+                peer.mark_absent(now);
             }
         }
         let mut events = Vec::new();
         let silences: Vec<_> =
-            self.peers.iter().map(|(&node, it)| (node, it.silence(now))).collect();
+            self.peers.iter().map(|(&node, peer)| (node, peer.silence(now))).collect();
         for (node, silence) in silences {
             if silence >= ADOPT_AFTER {
                 self.adopt(node);
@@ -274,8 +275,10 @@ impl RemoteOutbox {
         }
         self.forget_old_peers(now);
         self.settle_histories(now);
-        let is_in_touch = self.cluster.is_in_touch;
-        for TargetQueue { target, inbound, .. } in self.queues.iter_mut().filter(|_| is_in_touch) {
+        if !self.cluster.is_in_touch {
+            return events;
+        }
+        for TargetQueue { target, inbound, .. } in &mut self.queues {
             if let Some(reason) = inbound.take_stale_reason(target.max_lag(), now) {
                 events.push(OutboxEvent::DropStale(target.clone(), reason));
             }
@@ -349,7 +352,7 @@ impl RemoteOutbox {
             }
             if let Some(peer) = self.peers.get_mut(&node) {
                 peer.release(target.id());
-                peer.note_absence(now);
+                peer.mark_absent(now);
             }
             if may_have_lost {
                 self.enqueue_adopted(target.id(), flush_from(oldest));
@@ -360,14 +363,18 @@ impl RemoteOutbox {
 
     /// The number of other nodes that may lack an entry from this time on.
     fn peers_absent_since(&self, time: Timestamp, except: NodeId) -> usize {
-        self.peers.iter().filter(|&(&node, it)| node != except && it.absent_at() >= time).count()
+        self.peers
+            .iter()
+            .filter(|&(&node, peer)| node != except && peer.absent_at() >= time)
+            .count()
     }
 
     /// Forgets the nodes that are gone, once no entry is as old as their absence.
     fn forget_old_peers(&mut self, now: Timestamp) {
         let targets = self.queues.iter().map(|queue| queue.target.id());
-        let oldest =
-            targets.filter_map(|target| self.progress(target, now)).map(|it| it.current_until);
+        let oldest = targets
+            .filter_map(|target| self.progress(target, now))
+            .map(|progress| progress.current_until);
         let oldest = oldest.min().unwrap_or(now);
         self.peers.retain(|node, peer| {
             self.cluster.owners.contains(node)
@@ -461,8 +468,13 @@ impl RemoteOutbox {
 
     // The other regions.
 
-    /// Notes how far a region has got with its invalidations for this cluster.
-    pub(crate) fn note_heartbeat(&mut self, region: u64, current_until: Timestamp, history: u64) {
+    /// Records how far a region has got with its invalidations for this cluster.
+    pub(crate) fn receive_heartbeat(
+        &mut self,
+        region: u64,
+        current_until: Timestamp,
+        history: u64,
+    ) {
         if let Some(queue) = self.queue_mut(region) {
             queue.inbound.hear(current_until, history);
         }

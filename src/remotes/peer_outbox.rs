@@ -1,5 +1,6 @@
 //! What this node knows of another node's outbox, and the part of it that it keeps as a standby.
 
+
 use crate::backlog::{Backlog, Invalidation};
 use ringcached_protocol::item::Timestamp;
 use ringcached_wire::{KeyChange, OutboxReport, OutboxState, TargetProgress};
@@ -45,7 +46,7 @@ impl PeerOutbox {
         self.started.is_some_and(|started| started.unix_ms() != report.started_ms)
     }
 
-    pub(crate) fn note_report(&mut self, report: &OutboxReport, now: Timestamp) {
+    pub(crate) fn receive_report(&mut self, report: &OutboxReport, now: Timestamp) {
         if self.state != OutboxState::Open && !self.has_restarted(report) {
             // The last report comes from another thread, and has overtaken this one.
             return;
@@ -57,14 +58,17 @@ impl PeerOutbox {
         self.heard_at = now;
         // It keeps no entries once it stops, and kept none for a target before it had that.
         let has_new_target =
-            report.targets.iter().any(|it| !self.progress.contains_key(&it.target));
+            report.targets.iter().any(|progress| !self.progress.contains_key(&progress.target));
         if self.state != OutboxState::Open || has_new_target {
             self.absent_at = now;
         }
-        self.progress = report.targets.iter().map(|it| (it.target, *it)).collect();
+        self.progress =
+            report.targets.iter().map(|progress| (progress.target, *progress)).collect();
         for (target, backlog) in &mut self.standby {
             // A node that no longer has a target has given up its entries.
-            backlog.acknowledge(self.progress.get(target).map_or(u64::MAX, |it| it.settled));
+            backlog.acknowledge(
+                self.progress.get(target).map_or(u64::MAX, |progress| progress.settled),
+            );
         }
         match self.state {
             OutboxState::Delivered => self.progress.clear(),
@@ -94,7 +98,9 @@ impl PeerOutbox {
 
     /// The time before which a target has all its changes.
     pub(crate) fn current_until(&self, target: u64) -> Option<Timestamp> {
-        self.progress.get(&target).map(|it| Timestamp::from_unix_ms(it.current_until_ms))
+        self.progress
+            .get(&target)
+            .map(|progress| Timestamp::from_unix_ms(progress.current_until_ms))
     }
 
     /// Stops counting it for a target, because its entries are in other hands.
@@ -122,7 +128,7 @@ impl PeerOutbox {
         self.absent_at
     }
 
-    pub(crate) fn note_absence(&mut self, now: Timestamp) {
+    pub(crate) fn mark_absent(&mut self, now: Timestamp) {
         self.absent_at = now;
     }
 }

@@ -96,8 +96,10 @@ impl OutboxCluster {
     fn tell(&mut self, from: usize, report: &OutboxReport) {
         let is_heard = |to| to != from && self.cut_off.is_none_or(|cut| cut != to && cut != from);
         for (to, outbox) in self.nodes.iter_mut().enumerate() {
-            if let Some(outbox) = outbox.as_mut().filter(|_| is_heard(to)) {
-                outbox.note_report(id(from), report, self.now);
+            if is_heard(to)
+                && let Some(outbox) = outbox
+            {
+                outbox.receive_report(id(from), report, self.now);
             }
         }
     }
@@ -135,7 +137,7 @@ impl OutboxCluster {
     /// Has the other region say that it is current.
     fn heartbeat(&mut self, node: usize, history: u64) {
         let now = self.now;
-        self.node(node).note_heartbeat(eu(), now, history);
+        self.node(node).receive_heartbeat(eu(), now, history);
     }
 }
 

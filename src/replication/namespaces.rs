@@ -107,7 +107,9 @@ impl Namespaces {
         );
         let table = before.changed_to(list);
         let totals = self.totals_by_number(store);
-        for (id, _) in table.iter().filter(|&(id, it)| before.id_of(it.name()) != Some(id)) {
+        for (id, _) in
+            table.iter().filter(|&(id, namespace)| before.id_of(namespace.name()) != Some(id))
+        {
             state.inherited[id.index()] = totals[id.index()];
         }
         if table.adds_copies_to(&before) {

@@ -3,6 +3,7 @@
 //! A stall shows as a timer that fires late, whatever the cause: a CPU limit, swapping, a paused
 //! virtual machine or a stop signal.
 
+
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::Delay;
 use ringcached_ring::NodeId;
@@ -37,15 +38,15 @@ impl Delays {
         Self { stalls: Mutex::default(), replica_waits }
     }
 
-    /// Notes that a timer has just fired this late. Several threads may report the same stall.
-    pub fn note_timer(&self, late: Duration, now: Timestamp) {
+    /// Records that a timer has just fired this late. Several threads may report the same stall.
+    pub fn record_timer(&self, late: Duration, now: Timestamp) {
         if late >= STALL_MIN {
             self.stalls.locked().add(DelayPeriod::ending(now, late, None));
         }
     }
 
-    /// Notes that the reply to another node's request had to wait for a replica until now.
-    pub fn note_replica_wait(
+    /// Records that the reply to another node's request had to wait for a replica until now.
+    pub fn record_replica_wait(
         &self,
         worker: usize,
         replica: NodeId,
@@ -73,7 +74,7 @@ impl Delays {
         let by_wall_clock = |ms: u64| (ms + wall_ms).saturating_sub(now.unix_ms());
         let mut periods = self.stalls.locked().latest();
         let mut waits: Vec<_> =
-            self.replica_waits.iter().flat_map(|it| it.locked().latest()).collect();
+            self.replica_waits.iter().flat_map(|waits| waits.locked().latest()).collect();
         waits.sort_by_key(|wait| wait.to_ms);
         let mut joined = DelayPeriods::default();
         for wait in waits {
@@ -130,6 +131,7 @@ impl DelayPeriods {
 mod tests {
     use super::*;
 
+
     fn at(ms: u64) -> Timestamp {
         Timestamp::from_unix_ms(100_000 + ms)
     }
@@ -142,11 +144,11 @@ mod tests {
     fn a_stall_counts_once_and_for_ten_seconds() {
         let delays = Delays::new(2);
         let percent = |now_ms| (100.0 * delays.stalled_share(at(now_ms))).round() as u64;
-        delays.note_timer(ms(39), at(0));
+        delays.record_timer(ms(39), at(0));
         assert_eq!(percent(0), 0);
         for second in 1..=10 {
-            delays.note_timer(ms(420), at(second * 1000));
-            delays.note_timer(ms(500), at(second * 1000));
+            delays.record_timer(ms(420), at(second * 1000));
+            delays.record_timer(ms(500), at(second * 1000));
         }
         assert_eq!([10_000, 16_000, 20_000].map(percent), [50, 20, 0]);
     }
@@ -154,9 +156,9 @@ mod tests {
     #[test]
     fn waits_for_the_same_replica_are_joined() {
         let delays = Delays::new(2);
-        delays.note_replica_wait(0, NodeId(1), ms(300), at(500));
-        delays.note_replica_wait(0, NodeId(2), ms(20), at(500));
-        delays.note_replica_wait(1, NodeId(1), ms(500), at(501));
+        delays.record_replica_wait(0, NodeId(1), ms(300), at(500));
+        delays.record_replica_wait(0, NodeId(2), ms(20), at(500));
+        delays.record_replica_wait(1, NodeId(1), ms(500), at(501));
         let wait = |during_ms, name: &str| Delay { during_ms, replica: Some(name.to_owned()) };
         let latest = delays.latest(at(1000), 7000, |node| node.0.to_string());
         assert_eq!(latest, [wait(6001..6501, "1"), wait(6480..6500, "2")]);
@@ -165,7 +167,7 @@ mod tests {
     #[test]
     fn only_the_latest_periods_are_kept() {
         let delays = Delays::new(2);
-        (1..1000).for_each(|second| delays.note_timer(ms(100), at(second * 1000)));
+        (1..1000).for_each(|second| delays.record_timer(ms(100), at(second * 1000)));
         assert_eq!(delays.stalls.locked().0.len(), PERIODS_KEPT);
         assert_eq!(delays.latest(at(0), 0, |_| String::new()).len(), PERIODS_REPORTED);
     }

@@ -3,6 +3,7 @@
 //! A heartbeat comes from a timer of the thread's own event loop. So an idle thread beats, and so
 //! does a busy one, because its loop checks timers between tasks.
 
+
 use ringcached_protocol::item::Timestamp;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,7 @@ impl Heartbeats {
         Self { last_ms: zeros(), found_stuck_ms: zeros() }
     }
 
-    /// Notes that a thread runs. It is watched from its first heartbeat on.
+    /// Records that a thread runs. It is watched from its first heartbeat on.
     pub fn beat(&self, thread: usize, now: Timestamp) {
         self.last_ms[thread].store(now.unix_ms(), Ordering::Relaxed);
     }
@@ -46,14 +47,14 @@ impl Heartbeats {
         last.map(|(_, at)| now.since(at)).max().unwrap_or_default()
     }
 
-    /// Notes which threads have been silent for this long, although the caller has been running.
-    pub fn note_stuck(&self, silence: Duration, now: Timestamp) {
+    /// Marks the threads that have been silent for this long, although the caller has been running.
+    pub fn mark_stuck(&self, silence: Duration, now: Timestamp) {
         for (thread, _) in self.last().filter(|&(_, at)| now >= at + silence) {
             self.found_stuck_ms[thread].store(now.unix_ms(), Ordering::Release);
         }
     }
 
-    /// When a thread was last noted as stuck; the start of time if it never was.
+    /// When a thread was last marked as stuck; the start of time if it never was.
     #[inline]
     pub fn found_stuck_at(&self, thread: usize) -> Timestamp {
         Timestamp::from_unix_ms(self.found_stuck_ms[thread].load(Ordering::Acquire))
@@ -68,6 +69,7 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
+
 
     #[test]
     fn a_thread_hangs_from_six_seconds_after_a_heartbeat_until_the_next() {

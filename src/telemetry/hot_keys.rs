@@ -259,6 +259,8 @@ fn heaviest_by<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rand::{RngExt, SeedableRng};
+    use rand_xoshiro::SplitMix64;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 
@@ -274,11 +276,9 @@ mod tests {
     #[test]
     fn the_hottest_of_many_keys_are_found() {
         let workers = [HotKeys::default(), HotKeys::default()];
-        let mut state = 1_u64;
+        let mut random = SplitMix64::seed_from_u64(1);
         for number in 0..40_000 {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let uniform = (state >> 11) as f64 / (1_u64 << 53) as f64;
-            let key = 1_000_000_f64.powf(uniform) as u32;
+            let key = 1_000_000_f64.powf(random.random()) as u32;
             add(&workers[number % 2], &key.to_string(), Some(10), NOW.after_ms(number as u64 / 10));
         }
         let keys = heaviest(&workers, 10, NOW.after_ms(4000)).keys;

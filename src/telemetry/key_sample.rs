@@ -88,7 +88,7 @@ impl WorkerSample {
         let access = match (&request.op, response.outcome) {
             (Op::Get(_), _) if request.wanted.footprint => return,
             (Op::Get(get), _) => {
-                let found = response.found().filter(|_| !response.is_placeholder());
+                let found = if response.is_placeholder() { None } else { response.found() };
                 self.push(&read(request.key, found.map(|item| item.value_len)));
                 let Some(expiry) = get.touch else { return };
                 KeyAccess { left_s: expiry.to_left(now), ..plain(AccessKind::Touch) }

@@ -3,7 +3,6 @@
 //! Logging never blocks: a thread of its own writes the lines. Lines that come faster than stderr
 //! takes them are dropped. The last events are also kept in memory, for operators.
 
-use crate::clock::wall_ms;
 use ringcached_report::EventLevel;
 use ringcached_sync::Locked;
 use rustix::fs::fstat;
@@ -163,7 +162,7 @@ impl<S: Subscriber> Layer<S> for RecentEvents {
         let mut about = AboutNode::default();
         event.record(&mut about);
         self.add(ringcached_report::Event {
-            time_ms: wall_ms(),
+            time_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             level,
             about: about.0,
             message: text.chars().take(EVENT_CHARS_MAX).collect(),
@@ -301,7 +300,8 @@ mod tests {
         }
         events
             .add(ringcached_report::Event { time_ms: 5000, ..ringcached_report::Event::default() });
-        let numbers: Vec<u64> = events.latest(usize::MAX).iter().map(|it| it.number).collect();
+        let numbers: Vec<u64> =
+            events.latest(usize::MAX).iter().map(|event| event.number).collect();
         let last = 1001 + EVENTS_KEPT as u64;
         assert_eq!((numbers.len(), &numbers[..2]), (EVENTS_KEPT, &[5000, last][..]));
     }

@@ -1,8 +1,9 @@
 //! Counts the requests of this node's clients by namespace.
 
-use crate::counters::Counter;
+
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId};
 use ringcached_store::NamespaceStats;
+use super::counters::Counter;
 
 /// How a request counts for its namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,13 +14,6 @@ pub enum Counted {
     Write,
     /// The request was not executed.
     Error,
-}
-
-impl Counted {
-    #[inline]
-    pub fn read(is_hit: bool) -> Self {
-        if is_hit { Self::Hit } else { Self::Miss }
-    }
 }
 
 /// The counters of one worker.

@@ -34,8 +34,14 @@ pub struct Counts {
 impl Prefixes {
     /// Creates empty counts; a key's prefix ends before the first `delimiter`.
     #[must_use]
-    pub fn new(delimiter: u8, enabled: bool) -> Self {
-        Self { enabled: AtomicBool::new(enabled), delimiter, counts: Mutex::default() }
+    pub fn disabled(delimiter: u8) -> Self {
+        Self { enabled: AtomicBool::new(false), delimiter, counts: Mutex::default() }
+    }
+
+    /// Like [`Self::disabled`], but counts from the start.
+    #[must_use]
+    pub fn enabled(delimiter: u8) -> Self {
+        Self { enabled: AtomicBool::new(true), ..Self::disabled(delimiter) }
     }
 
     /// Whether requests are counted.
@@ -45,9 +51,14 @@ impl Prefixes {
         self.enabled.load(Ordering::Relaxed)
     }
 
-    /// Starts or stops counting.
-    pub fn enable(&self, enabled: bool) {
-        self.enabled.store(enabled, Ordering::Relaxed);
+    /// Starts counting.
+    pub fn enable(&self) {
+        self.enabled.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops counting, and keeps the counts.
+    pub fn disable(&self) {
+        self.enabled.store(false, Ordering::Relaxed);
     }
 
     /// Deletes all counts.
@@ -98,12 +109,12 @@ mod tests {
 
     #[test]
     fn keys_are_counted_by_prefix() {
-        let prefixes = Prefixes::new(b':', true);
+        let prefixes = Prefixes::enabled(b':');
         for key in [&b"a:1"[..], b"a:2", b"b", b":c"] {
             prefixes.count(key, |counts| counts.gets += 1);
         }
         assert_eq!(shown(&prefixes), [(b"".to_vec(), 1), (b"a".to_vec(), 2)]);
-        prefixes.enable(false);
+        prefixes.disable();
         prefixes.count(b"a:1", |counts| counts.gets += 1);
         assert_eq!(shown(&prefixes)[1], (b"a".to_vec(), 2));
         prefixes.reset();
@@ -112,7 +123,7 @@ mod tests {
 
     #[test]
     fn prefixes_are_bounded() {
-        let prefixes = Prefixes::new(b':', true);
+        let prefixes = Prefixes::enabled(b':');
         for key in 0..PREFIXES_MAX + 10 {
             prefixes.count(format!("{key}:").as_bytes(), |counts| counts.gets += 1);
         }

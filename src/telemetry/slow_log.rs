@@ -1,5 +1,6 @@
 //! The slow log: the latest requests of this node's clients that took long.
 
+
 use ringcached_report::SlowRequest;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
@@ -64,7 +65,8 @@ impl SlowLog {
 
     /// At most `count` slow requests, latest first.
     pub fn latest(&self, count: usize) -> Vec<SlowRequest> {
-        let mut all: Vec<_> = self.by_worker.iter().flat_map(|it| it.locked().0.clone()).collect();
+        let mut all: Vec<_> =
+            self.by_worker.iter().flat_map(|requests| requests.locked().0.clone()).collect();
         all.sort_by_key(|request| request.time_ms);
         let mut kept = SlowRequests::default();
         for request in all {
@@ -109,6 +111,7 @@ fn of_last_second(requests: &VecDeque<SlowRequest>, time_ms: u64) -> (usize, Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
 
     fn request(time_ms: u64, ms: u64) -> SlowRequest {
         let total_s = Duration::from_millis(ms).as_secs_f64();

@@ -14,7 +14,7 @@ impl Default for TrackedReads {
 }
 
 impl TrackedReads {
-    /// Notes that an item of this bucket is about to be read.
+    /// Records that an item of this bucket is about to be read.
     ///
     /// Either the read finds a value that is being written, or the writer finds the bit: of the two
     /// fences, one comes first.

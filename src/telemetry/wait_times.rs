@@ -1,6 +1,7 @@
 //! A histogram of how long client requests wait for other nodes. Slot transfers slow down when
 //! these times grow.
 
+
 use crate::histogram::{BucketCounts, Histogram};
 use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,7 +60,7 @@ fn upper_us(class: usize) -> u64 {
 
 impl WaitTimes {
     /// Records the waiting time of a batch that goes on at `at`, the time since the start.
-    pub fn note(&self, took: Duration, at: Duration) {
+    pub fn record(&self, took: Duration, at: Duration) {
         let period = at.as_secs() / PERIOD_S;
         let before = self.period.load(Ordering::Relaxed);
         if period > before && self.period.swap(period, Ordering::Relaxed) != period {
@@ -85,6 +86,7 @@ impl WaitTimes {
 mod tests {
     use super::*;
 
+
     fn us(us: u64) -> Duration {
         Duration::from_micros(us)
     }
@@ -107,12 +109,12 @@ mod tests {
     #[test]
     fn one_batch_in_a_hundred_may_take_longer() {
         let wait_times = WaitTimes::default();
-        (0..990).for_each(|_| wait_times.note(us(100), s(1)));
-        (0..10).for_each(|_| wait_times.note(us(9000), s(1)));
+        (0..990).for_each(|_| wait_times.record(us(100), s(1)));
+        (0..10).for_each(|_| wait_times.record(us(9000), s(1)));
         assert_eq!(wait_times.counts().p99_us(), upper_us(class_of(100)));
         assert_eq!(wait_times.counts().longer_than(200), 10);
         assert_eq!(wait_times.counts().longer_than(9000), 0, "they may not have waited longer");
-        wait_times.note(us(9000), s(1));
+        wait_times.record(us(9000), s(1));
         assert_eq!(wait_times.counts().p99_us(), upper_us(class_of(9000)));
         assert_eq!(WaitHistogram::default().p99_us(), 0);
     }
@@ -120,14 +122,14 @@ mod tests {
     #[test]
     fn old_waiting_times_no_longer_count() {
         let wait_times = WaitTimes::default();
-        wait_times.note(us(100), s(0));
+        wait_times.record(us(100), s(0));
         assert_eq!(wait_times.lately().total(), 1);
-        wait_times.note(us(100), s(PERIOD_S));
-        wait_times.note(us(100), s(2 * PERIOD_S - 1));
+        wait_times.record(us(100), s(PERIOD_S));
+        wait_times.record(us(100), s(2 * PERIOD_S - 1));
         assert_eq!(wait_times.lately().total(), 3);
-        wait_times.note(us(100), s(2 * PERIOD_S));
+        wait_times.record(us(100), s(2 * PERIOD_S));
         assert_eq!(wait_times.lately().total(), 3);
-        wait_times.note(us(100), s(9 * PERIOD_S));
+        wait_times.record(us(100), s(9 * PERIOD_S));
         assert_eq!(wait_times.lately().total(), 1);
         assert_eq!(wait_times.counts().total(), 5);
     }

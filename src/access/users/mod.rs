@@ -4,22 +4,23 @@ mod check_queue;
 pub(crate) mod password;
 pub(crate) mod rights;
 
-pub(crate) use password::Password;
-pub(crate) use rights::Rights;
 
-use crate::rate_limit::{Bucket, LimitedClient};
 use check_queue::{CheckQueue, PasswordCheck};
+use crate::rate_limit::{Bucket, LimitedClient};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ringcached_connections::ClientAddress;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use subtle::{Choice, ConstantTimeEq};
 use tokio::sync::oneshot;
+
+pub(crate) use password::Password;
+pub(crate) use rights::Rights;
 
 /// The name of the user whose rights apply to clients that did not log in.
 pub const DEFAULT_USER: &str = "default";
@@ -120,8 +121,8 @@ impl Users {
     #[must_use]
     pub fn needs_certificate(&self) -> Option<String> {
         let list = self.list();
-        let found = list.iter().find(|it| it.user.password.is_none() && !it.is_default);
-        found.map(|it| String::from_utf8_lossy(&it.user.name).into_owned())
+        let found = list.iter().find(|active| active.user.password.is_none() && !active.is_default);
+        found.map(|active| String::from_utf8_lossy(&active.user.name).into_owned())
     }
 
     /// A number that changes whenever the users do.
@@ -138,13 +139,13 @@ impl Users {
     /// wait for its check, and failed ones.
     pub fn log_in(&self, name: &[u8], password: &[u8], from: &ClientAddress) -> LoginResult {
         let list = self.list();
-        let named = list.iter().find(|it| it.has_hash() && *it.user.name == *name);
-        let known = named.filter(|it| it.is_checked(password));
+        let named = list.iter().find(|active| active.has_hash() && *active.user.name == *name);
+        let known = named.filter(|active| active.is_checked(password));
         if let Some(user) = known.or_else(|| find_plain(&list, name, password)) {
             return LoginResult::Done(Some(Arc::clone(user)));
         }
         // If no user has this name, another one's hash takes the client as much time.
-        let Some(user) = named.or_else(|| list.iter().find(|it| it.has_hash())) else {
+        let Some(user) = named.or_else(|| list.iter().find(|active| active.has_hash())) else {
             return LoginResult::Done(None);
         };
         let (reply, result) = oneshot::channel();
@@ -161,10 +162,10 @@ impl Users {
     /// The present rights of a user that a client has logged in as by password. None if the client
     /// has to log in again.
     pub fn renewed(&self, old: &ActiveUser) -> Option<Arc<ActiveUser>> {
-        let is_same = |it: &&Arc<ActiveUser>| {
-            it.user.name == old.user.name && it.user.password == old.user.password
+        let is_same = |active: &&Arc<ActiveUser>| {
+            active.user.name == old.user.name && active.user.password == old.user.password
         };
-        self.list().iter().find(is_same).filter(|it| it.user.password.is_some()).cloned()
+        self.list().iter().find(is_same).filter(|active| active.user.password.is_some()).cloned()
     }
 
     /// The user of a client that shows a certificate with these names, and else the default user, if
@@ -172,8 +173,8 @@ impl Users {
     pub fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
         let list = self.list();
         let find = |name: &str| {
-            let is_match = |it: &&Arc<ActiveUser>| {
-                *it.user.name == *name.as_bytes() && it.user.password.is_none()
+            let is_match = |active: &&Arc<ActiveUser>| {
+                *active.user.name == *name.as_bytes() && active.user.password.is_none()
             };
             list.iter().find(is_match).cloned()
         };
@@ -203,13 +204,14 @@ fn find_plain<'a>(
     name: &[u8],
     password: &[u8],
 ) -> Option<&'a Arc<ActiveUser>> {
-    let is_match = |it: &ActiveUser| match &it.user.password {
+    let is_match = |active: &ActiveUser| match &active.user.password {
         Some(plain @ Password::Plain(_)) => {
-            it.user.name.ct_eq(name) & Choice::from(u8::from(plain.matches(password)))
+            active.user.name.ct_eq(name) & Choice::from(u8::from(plain.matches(password)))
         }
         _ => Choice::from(0),
     };
-    list.iter().fold(None, |found, it| if is_match(it).into() { Some(it) } else { found })
+    list.iter()
+        .fold(None, |found, active| if is_match(active).into() { Some(active) } else { found })
 }
 
 impl ActiveUser {

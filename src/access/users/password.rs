@@ -21,11 +21,16 @@ pub enum Password {
 }
 
 /// The reason why the hash of a password is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PasswordHashError {
     /// The text is no hash by argon2id in the PHC format.
+    #[error("not an argon2id hash")]
     Invalid,
     /// A check would take more than [`PASSWORD_HASH_KIB_MAX`].
+    #[error(
+        "this hash is too expensive: its memory cost times its passes exceeds {} MiB",
+        PASSWORD_HASH_KIB_MAX >> 10
+    )]
     TooCostly,
 }
 
@@ -68,24 +73,6 @@ impl fmt::Debug for Password {
         f.write_str("Password")
     }
 }
-
-impl fmt::Display for PasswordHashError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Invalid => f.write_str("not an argon2id hash"),
-            Self::TooCostly => {
-                let mib = PASSWORD_HASH_KIB_MAX >> 10;
-                write!(
-                    f,
-                    "this hash is too expensive: its memory cost times its passes exceeds {mib} \
-                     MiB"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for PasswordHashError {}
 
 #[cfg(test)]
 mod tests {

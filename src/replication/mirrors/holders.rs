@@ -94,7 +94,7 @@ impl MirrorHolders {
         }
     }
 
-    /// Notes that a mirror has been invalidated.
+    /// Records that a mirror has been invalidated.
     pub(crate) fn remove(&self, Holding { hash, serial }: Holding) {
         let mut shard = self.shard(hash);
         let Some(holders) = shard.keys.get_mut(&hash) else { return };
@@ -112,7 +112,7 @@ impl MirrorHolders {
         }
         for step in (last + 1..=step).rev().take(SHARDS) {
             let keys = &mut self.shards[step as usize % SHARDS].0.locked().keys;
-            keys.retain(|_, holders| self.retain(holders, |it| it.until_s >= now.unix_s()));
+            keys.retain(|_, holders| self.retain(holders, |holder| holder.until_s >= now.unix_s()));
             keys.shrink_to(2 * keys.len());
         }
     }

@@ -1,18 +1,17 @@
 //! One mirrored item, and the fetch that makes or renews it.
 
-use super::credit::Credit;
+
 use bytes::Bytes;
 use ringcached_calls::Value;
-use ringcached_protocol::item::{
-    Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version,
-};
+use ringcached_protocol::item::{Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::ChangeStamp;
 use ringcached_wire::{MirrorRequest, MirrorTerms};
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU8, Ordering};
+use super::credit::Credit;
 
 /// The memory of a mirror apart from its key and value: itself, its allocations and its place in the
 /// cache.
@@ -104,7 +103,7 @@ impl Mirror {
     }
 
     /// Counts a read. Returns whether it is the first one of this second.
-    pub(super) fn note_read(&self, now: Timestamp) -> bool {
+    pub(super) fn count_read(&self, now: Timestamp) -> bool {
         // The hottest mirrors are read by all workers, which soon have nothing left to write here.
         let reads = self.reads.load(Ordering::Relaxed);
         if reads < Credit::READS_MAX {
@@ -157,7 +156,7 @@ impl MirrorFetch {
 
     /// The mirror that the request asks about.
     pub fn held(&self) -> Option<&Arc<Mirror>> {
-        self.held.as_ref().filter(|_| !self.is_disproved.get())
+        if self.is_disproved.get() { None } else { self.held.as_ref() }
     }
 
     /// The mirror of what was fetched. A new large value is copied into memory of the store's pool,

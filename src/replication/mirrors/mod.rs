@@ -13,20 +13,21 @@ mod sightings;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use mirror::FetchedItem;
-pub(crate) use mirror::Mirror;
-pub(crate) use mirror::MirrorFetch;
 
 use crate::hashed::ByKeyHash;
 use mirror::MIRROR_BYTES;
-use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
+use quick_cache::sync::{Cache, DefaultLifecycle};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
 use ringcached_sync::ChangeCounts;
 use sightings::Sightings;
 use std::sync::{Arc, OnceLock};
+
+pub(crate) use mirror::FetchedItem;
+pub(crate) use mirror::Mirror;
+pub(crate) use mirror::MirrorFetch;
 
 /// The mirrors on this node, shared by all workers.
 #[derive(Default)]
@@ -80,7 +81,7 @@ impl Mirrors {
                     && mirror.is_current(primary, stamp, now)
                     && !store.is_flushed(key.key, mirror.version(), now) =>
             {
-                if mirror.note_read(now) {
+                if mirror.count_read(now) {
                     store.report_read(key.hash);
                 }
                 MirrorLookup::Current(mirror)
@@ -89,13 +90,19 @@ impl Mirrors {
         }
     }
 
-    /// Notes what a forwarded read has found, for a key without a mirror.
+    /// Records what a forwarded read has found, for a key without a mirror.
     #[inline]
-    pub fn note_forwarded(&self, hash: KeyHash, cas: u64, value_len: usize, store: &Store) {
+    pub fn record_forwarded(
+        &self,
+        hash: KeyHash,
+        cas: u64,
+        value_len: usize,
+        store: &Store,
+    ) {
         let tables = self.tables.get_or_init(|| MirrorTables::new(store));
         // Its primary would invalidate a mirror that there was no room for.
         if (value_len as u64) < tables.items.shard_capacity() * 9 / 10 {
-            tables.sightings.note(hash, cas);
+            tables.sightings.record(hash, cas);
         }
     }
 

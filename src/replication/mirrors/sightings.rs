@@ -20,9 +20,9 @@ impl Sightings {
         Self((0..places).map(|_| AtomicU32::new(0)).collect())
     }
 
-    /// Notes that a forwarded read has found an item with this CAS token.
+    /// Records that a forwarded read has found an item with this CAS token.
     #[inline]
-    pub(super) fn note(&self, hash: KeyHash, cas: u64) {
+    pub(super) fn record(&self, hash: KeyHash, cas: u64) {
         // Tokens of one key differ in their middle bits, which the multiplication spreads upwards.
         let value_bits = (cas.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 49) as u32;
         let word = key_bits(hash) | value_bits << 1;

@@ -20,7 +20,7 @@ impl Scene {
     }
 
     fn see(&self, key: HashedKey<'_>, cas: u64) {
-        self.0.mirrors.note_forwarded(key.hash, cas, 1, &self.0.store);
+        self.0.mirrors.record_forwarded(key.hash, cas, 1, &self.0.store);
     }
 
     fn look_up(&self, key: HashedKey<'_>, access: CopyAccess) -> MirrorLookup {
@@ -118,7 +118,7 @@ fn mirrors_keep_to_their_share_of_the_memory_limit() {
 fn a_value_that_would_not_fit_is_never_fetched_for_a_mirror() {
     let scene = Scene::new();
     for _ in 0..3 {
-        scene.0.mirrors.note_forwarded(key("k").hash, 1, 3 << 20, &scene.0.store);
+        scene.0.mirrors.record_forwarded(key("k").hash, 1, 3 << 20, &scene.0.store);
     }
     assert!(matches!(scene.look_up(key("k"), ACCESS), MirrorLookup::NotMirrored));
 }
