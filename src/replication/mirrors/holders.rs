@@ -1,14 +1,16 @@
 //! Which nodes mirror which of this node's keys. It knows nothing of the items: a mirror may outlive
 //! its item here, and the next write of its key still has to invalidate it.
 
+
 use crate::hashed::HashMapByKey;
+use crossbeam_utils::CachePadded;
 use ringcached_calls::Holding;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
 use smallvec::SmallVec;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The nodes that have to be told when a key changes.
 ///
@@ -18,7 +20,8 @@ use std::sync::{Mutex, MutexGuard};
 #[derive(Debug)]
 pub(crate) struct MirrorHolders {
     shards: Box<[Shard]>,
-    count: AtomicUsize,
+    /// Padded, because every write reads `shards`.
+    count: CachePadded<AtomicUsize>,
     count_max: AtomicUsize,
     /// The last step of the sweep that removes holders whose term is over.
     swept_step: AtomicU64,
@@ -47,7 +50,7 @@ impl Default for MirrorHolders {
     fn default() -> Self {
         Self {
             shards: std::iter::repeat_with(Shard::default).take(SHARDS).collect(),
-            count: AtomicUsize::new(0),
+            count: CachePadded::default(),
             count_max: AtomicUsize::new(0),
             swept_step: AtomicU64::new(0),
         }
@@ -157,6 +160,7 @@ const HOLDER_BYTES: u64 = 80;
 #[cfg(test)]
 mod tests {
     use super::*;
+
 
     const KEY: KeyHash = KeyHash(7);
     const NODE: NodeId = NodeId(1);

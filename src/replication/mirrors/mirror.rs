@@ -12,9 +12,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU8, Ordering};
 use super::credit::Credit;
+use super::table::Residency;
 
 /// The memory of a mirror apart from its key and value: itself, its allocations and its place in the
-/// cache.
+/// table.
 pub(super) const MIRROR_BYTES: usize = 200;
 
 /// A copy of an item that another node is the primary of.
@@ -35,6 +36,7 @@ pub struct Mirror {
     credit: Credit,
     reads: AtomicU8,
     last_read_s: AtomicU32,
+    residency: Residency,
 }
 
 /// A forwarded read whose result is to be mirrored.
@@ -62,6 +64,7 @@ pub struct FetchedItem<'a> {
 
 impl Mirror {
     /// The response to a read. Only the primary knows when the item was last read elsewhere.
+    #[inline]
     pub fn response(&self, now: Timestamp) -> Response {
         let ttl = self.expiry.ttl(now);
         let facts = ItemFacts {
@@ -78,6 +81,7 @@ impl Mirror {
         Response { outcome, item: Some(facts), old_ttl: Some(ttl) }
     }
 
+    #[inline]
     pub fn value(&self) -> Value<'_> {
         match &self.large_value {
             Some(value) => Value::Large(value),
@@ -85,16 +89,19 @@ impl Mirror {
         }
     }
 
+    #[inline]
     pub(super) fn has_key(&self, key: Key<'_>) -> bool {
         self.bytes[..self.key_len.into()] == *key.bytes()
     }
 
+    #[inline]
     pub(super) fn version(&self) -> Version {
         self.version
     }
 
     /// Whether `primary` would have announced any change, and has announced none. `stamp` is the
     /// present one of the key.
+    #[inline]
     pub(super) fn is_current(&self, primary: NodeId, stamp: ChangeStamp, now: Timestamp) -> bool {
         self.source == primary
             && self.stamp == stamp
@@ -103,6 +110,7 @@ impl Mirror {
     }
 
     /// Counts a read. Returns whether it is the first one of this second.
+    #[inline]
     pub(super) fn count_read(&self, now: Timestamp) -> bool {
         // The hottest mirrors are read by all workers, which soon have nothing left to write here.
         let reads = self.reads.load(Ordering::Relaxed);
@@ -114,6 +122,11 @@ impl Mirror {
             self.last_read_s.store(now.unix_s(), Ordering::Relaxed);
         }
         is_first
+    }
+
+    #[inline]
+    pub(super) fn residency(&self) -> &Residency {
+        &self.residency
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -196,6 +209,7 @@ impl MirrorFetch {
             credit,
             reads: AtomicU8::new(0),
             last_read_s: AtomicU32::new(self.began.unix_s()),
+            residency: Residency::default(),
         }
     }
 }

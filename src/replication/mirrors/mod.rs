@@ -8,36 +8,40 @@
 
 mod credit;
 pub(crate) mod holders;
-pub(crate) mod mirror;
+pub(crate) mod hot;
+mod mirror;
 mod sightings;
+mod table;
 #[cfg(test)]
 mod tests;
 
 
-use crate::hashed::ByKeyHash;
 use mirror::MIRROR_BYTES;
-use quick_cache::{OptionsBuilder, Weighter};
-use quick_cache::sync::{Cache, DefaultLifecycle};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
 use ringcached_sync::ChangeCounts;
 use sightings::Sightings;
 use std::sync::{Arc, OnceLock};
+use std::sync::atomic::AtomicUsize;
+use table::MirrorTable;
 
+pub(crate) use hot::{HotMirrors, MirrorHit};
 pub(crate) use mirror::FetchedItem;
 pub(crate) use mirror::Mirror;
 pub(crate) use mirror::MirrorFetch;
 
-/// The mirrors on this node, shared by all workers.
+/// The mirrors on this node, shared by all workers. Each reads them through its [`HotMirrors`].
 #[derive(Default)]
 pub struct Mirrors {
     /// A node that forwards no reads needs none of this.
     tables: OnceLock<MirrorTables>,
+    /// The number of [`HotMirrors`].
+    caches: AtomicUsize,
 }
 
 struct MirrorTables {
-    items: Cache<KeyHash, Arc<Mirror>, MirrorWeight, ByKeyHash>,
+    items: MirrorTable,
     sightings: Sightings,
     changes: ChangeCounts,
     /// The size of `sightings`. `changes` has twice as many buckets.
@@ -55,41 +59,15 @@ pub struct CopyAccess {
 
 /// What a mirror can do for a read.
 #[derive(Debug)]
-pub enum MirrorLookup {
+pub enum MirrorLookup<'a> {
     /// It has the answer.
-    Current(Arc<Mirror>),
+    Current(MirrorHit<'a>),
     /// The read has to be forwarded, and its result is worth keeping.
     Fetch(MirrorFetch),
     NotMirrored,
 }
 
 impl Mirrors {
-    /// Looks for the mirror of a key. The read lease has to be checked first, because a new one only
-    /// covers what is fetched after it has begun.
-    #[inline]
-    pub fn look_up(&self, key: HashedKey<'_>, access: CopyAccess, store: &Store) -> MirrorLookup {
-        let Some(tables) = self.tables.get() else { return MirrorLookup::NotMirrored };
-        let held = tables.items.get(&key.hash).filter(|mirror| mirror.has_key(key.key));
-        if held.is_none() && !tables.sightings.is_repeated(key.hash) {
-            return MirrorLookup::NotMirrored;
-        }
-        let CopyAccess { primary, has_read_lease, now } = access;
-        let stamp = tables.changes.stamp(tables.bucket(key.hash));
-        match held {
-            Some(mirror)
-                if has_read_lease
-                    && mirror.is_current(primary, stamp, now)
-                    && !store.is_flushed(key.key, mirror.version(), now) =>
-            {
-                if mirror.count_read(now) {
-                    store.report_read(key.hash);
-                }
-                MirrorLookup::Current(mirror)
-            }
-            held => MirrorLookup::Fetch(MirrorFetch::new(held, stamp, access)),
-        }
-    }
-
     /// Records what a forwarded read has found, for a key without a mirror.
     #[inline]
     pub fn record_forwarded(
@@ -101,7 +79,7 @@ impl Mirrors {
     ) {
         let tables = self.tables.get_or_init(|| MirrorTables::new(store));
         // Its primary would invalidate a mirror that there was no room for.
-        if (value_len as u64) < tables.items.shard_capacity() * 9 / 10 {
+        if (value_len as u64) < tables.items.capacity() * 9 / 10 {
             tables.sightings.record(hash, cas);
         }
     }
@@ -116,14 +94,14 @@ impl Mirrors {
     ) {
         let Some(tables) = self.tables.get() else { return };
         tables.sightings.forget(key.hash);
-        tables.items.insert(key.hash, Arc::new(fetch.to_mirror(key.key, item, store)));
+        tables.items.insert(key.hash, fetch.to_mirror(key.key, item, store));
     }
 
     /// Removes the mirror of a key that has no item any more, or none that may be mirrored.
     pub fn remove(&self, hash: KeyHash) {
         let Some(tables) = self.tables.get() else { return };
         tables.sightings.forget(hash);
-        tables.items.remove(&hash);
+        tables.items.remove(hash);
     }
 
     /// Keeps the mirror of a key from answering reads until it has been fetched again. That includes
@@ -153,7 +131,7 @@ impl Mirrors {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.tables.get().map_or(0, |tables| tables.items.weight() + tables.fixed_bytes())
+        self.tables.get().map_or(0, |tables| tables.items.bytes() + tables.fixed_bytes())
     }
 }
 
@@ -163,23 +141,55 @@ impl MirrorTables {
         let bytes = store.memory_limit() / MIRRORS_PART;
         let items = bytes as usize / (2 * MIRROR_BYTES);
         let places = items.next_power_of_two().clamp(PLACES_MIN, PLACES_MAX);
-        // An item has to fit into one shard.
-        let shards = (bytes as usize / (4 * store.item_bytes_max())).clamp(1, SHARDS_MAX);
-        let options = OptionsBuilder::new()
-            .shards(1 << shards.ilog2())
-            .estimated_items_capacity(items.min(PLACES_MAX))
-            .weight_capacity(bytes)
-            .build()
-            .expect("both capacities are set");
-        let lifecycle = DefaultLifecycle::default();
         let tables = Self {
-            items: Cache::with_options(options, MirrorWeight, ByKeyHash::default(), lifecycle),
+            items: MirrorTable::new(bytes),
             sightings: Sightings::new(places),
             changes: ChangeCounts::new(2 * places),
             places,
         };
         tables.items.set_capacity(tables.capacity(store));
         tables
+    }
+
+    /// Whether a mirror has the answer to a read. If so, the read is counted.
+    #[expect(clippy::inline_always, reason = "a call would make every hit dearer")]
+    #[inline(always)]
+    fn try_read(
+        &self,
+        mirror: &Mirror,
+        key: HashedKey<'_>,
+        access: CopyAccess,
+        store: &Store,
+    ) -> bool {
+        let CopyAccess { primary, has_read_lease, now } = access;
+        let has_answer = has_read_lease
+            && mirror.has_key(key.key)
+            && mirror.is_current(primary, self.changes.stamp(self.bucket(key.hash)), now)
+            && !store.is_flushed(key.key, mirror.version(), now);
+        if has_answer {
+            mirror.residency().add_use();
+            if mirror.count_read(now) {
+                store.report_read(key.hash);
+            }
+        }
+        has_answer
+    }
+
+    /// The fetch for a read that the mirror under its hash cannot answer, if the key is worth one.
+    #[inline(never)]
+    fn begin_fetch(
+        &self,
+        found: Option<Arc<Mirror>>,
+        key: HashedKey<'_>,
+        access: CopyAccess,
+    ) -> Option<MirrorFetch> {
+        let held = found.filter(|mirror| mirror.has_key(key.key));
+        if let Some(mirror) = &held {
+            mirror.residency().add_use();
+        } else if !self.sightings.is_repeated(key.hash) {
+            return None;
+        }
+        Some(MirrorFetch::new(held, self.changes.stamp(self.bucket(key.hash)), access))
     }
 
     fn capacity(&self, store: &Store) -> u64 {
@@ -196,15 +206,6 @@ impl MirrorTables {
     }
 }
 
-#[derive(Clone)]
-struct MirrorWeight;
-
-impl Weighter<KeyHash, Arc<Mirror>> for MirrorWeight {
-    fn weight(&self, _: &KeyHash, mirror: &Arc<Mirror>) -> u64 {
-        mirror.memory() as u64
-    }
-}
-
 /// Mirrors take at most this part of the memory limit, and the list of other nodes' mirrors the
 /// second one. Together that is 5 %, which costs a full node less than one point of its hit ratio.
 const MIRRORS_PART: u64 = 25;
@@ -213,6 +214,3 @@ pub(crate) const HOLDERS_PART: u64 = 100;
 /// The tables have a place for each small mirror, within these limits.
 const PLACES_MIN: usize = 1 << 10;
 const PLACES_MAX: usize = 1 << 21;
-
-/// As many as the largest store has stripes.
-const SHARDS_MAX: usize = 64;

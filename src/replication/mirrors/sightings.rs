@@ -49,6 +49,7 @@ impl Sightings {
     }
 }
 
+#[inline]
 fn key_bits(hash: KeyHash) -> u32 {
     (hash.0 >> 16) as u32 & KEY_BITS
 }

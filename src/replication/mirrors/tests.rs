@@ -1,30 +1,68 @@
 use super::*;
-use crate::testing::{START_MS, parts_of};
-use crate::wiring::ReplicationParts;
+use crate::peers::replies::Value;
 use bytes::Bytes;
-use ringcached_calls::Value;
 use ringcached_protocol::item::{ItemFacts, Key, Ttl, Version};
+use ringcached_store::StoreConfig;
 use ringcached_wire::MirrorTerms;
-use std::sync::atomic::AtomicU64;
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
 
 const PRIMARY: NodeId = NodeId(2);
-const NOW: Timestamp = Timestamp::from_unix_ms(START_MS);
+const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 const ACCESS: CopyAccess = CopyAccess { primary: PRIMARY, has_read_lease: true, now: NOW };
 const TERM_MS: u32 = 5000;
 
-struct Scene(Arc<ReplicationParts>);
+struct Scene {
+    store: Store,
+    mirrors: Arc<Mirrors>,
+    hot: HotMirrors,
+}
 
 impl Scene {
     fn new() -> Self {
-        Self(parts_of(&[NodeId(1), PRIMARY], &Arc::new(AtomicU64::new(START_MS))))
+        let config = StoreConfig {
+            memory: 64 << 20,
+            item_bytes_max: 1 << 20,
+            seed: 0,
+            slot_bits: 8,
+            node: 1,
+            evicts: true,
+        };
+        let mirrors = Arc::default();
+        Self { store: Store::new(&config, NOW), hot: HotMirrors::new(&mirrors), mirrors }
+    }
+
+    /// Reads a key until it is in the worker's cache, if it fits.
+    fn heat(&self, key: HashedKey<'_>) {
+        for _ in 0..hot::HITS_PER_ADMISSION {
+            assert!(self.is_current(key, ACCESS));
+        }
+    }
+
+    /// Whether `work` ends while another thread holds the lock of a key's shard.
+    fn ends_despite_lock(&self, key: HashedKey<'_>, work: impl FnOnce()) -> bool {
+        let table = &self.mirrors.tables.get().unwrap().items;
+        let (locked, is_locked) = mpsc::channel();
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let holder = scope.spawn(move || {
+                let _shard = table.write(table::shard_of(key.hash));
+                locked.send(()).unwrap();
+                has_ended.recv_timeout(Duration::from_secs(10)).is_ok()
+            });
+            is_locked.recv().unwrap();
+            work();
+            ended.send(()).is_ok() && holder.join().unwrap()
+        })
     }
 
     fn see(&self, key: HashedKey<'_>, cas: u64) {
-        self.0.mirrors.record_forwarded(key.hash, cas, 1, &self.0.store);
+        self.mirrors.record_forwarded(key.hash, cas, 1, &self.store);
     }
 
-    fn look_up(&self, key: HashedKey<'_>, access: CopyAccess) -> MirrorLookup {
-        self.0.mirrors.look_up(key, access, &self.0.store)
+    fn look_up(&self, key: HashedKey<'_>, access: CopyAccess) -> MirrorLookup<'_> {
+        self.hot.look_up(key, access, &self.store)
     }
 
     fn is_current(&self, key: HashedKey<'_>, access: CopyAccess) -> bool {
@@ -51,7 +89,7 @@ impl Scene {
         };
         let terms = MirrorTerms { version: Version::start_of(NOW).0, term_ms: TERM_MS };
         let item = FetchedItem { source: PRIMARY, facts, terms, value };
-        self.0.mirrors.keep(key, fetch, &item, &self.0.store);
+        self.mirrors.keep(key, fetch, &item, &self.store);
     }
 
     fn mirror(&self, key: HashedKey<'_>, value: Value<'_>) {
@@ -95,7 +133,7 @@ fn an_invalidation_that_overtakes_the_value_still_counts() {
     for invalidate in invalidations {
         let scene = Scene::new();
         let fetch = scene.begin_fetch(key("k"));
-        invalidate(&scene.0.mirrors);
+        invalidate(&scene.mirrors);
         scene.end_fetch(key("k"), &fetch, Value::Small(b"v"));
         assert!(!scene.is_current(key("k"), ACCESS));
     }
@@ -108,9 +146,10 @@ fn mirrors_keep_to_their_share_of_the_memory_limit() {
     for number in 0..100 {
         scene.mirror(key(&number.to_string()), Value::Large(&value));
     }
-    let permille = || 1000 * scene.0.memory.mirror_bytes() / scene.0.store.memory_limit();
+    let permille = || 1000 * scene.mirrors.bytes() / scene.store.memory_limit();
     assert!((35..=40).contains(&permille()), "{}", permille());
-    scene.0.memory.limit(32 << 20);
+    scene.store.limit_memory(32 << 20);
+    scene.mirrors.fit_to(&scene.store);
     assert!((30..=40).contains(&permille()), "{}", permille());
 }
 
@@ -118,7 +157,90 @@ fn mirrors_keep_to_their_share_of_the_memory_limit() {
 fn a_value_that_would_not_fit_is_never_fetched_for_a_mirror() {
     let scene = Scene::new();
     for _ in 0..3 {
-        scene.0.mirrors.record_forwarded(key("k").hash, 1, 3 << 20, &scene.0.store);
+        scene.mirrors.record_forwarded(key("k").hash, 1, 3 << 20, &scene.store);
     }
     assert!(matches!(scene.look_up(key("k"), ACCESS), MirrorLookup::NotMirrored));
+}
+
+#[test]
+fn a_hit_on_a_hot_key_takes_no_lock_and_no_reference() {
+    let scene = Scene::new();
+    scene.mirror(key("k"), Value::Small(b"v"));
+    scene.heat(key("k"));
+    assert!(scene.ends_despite_lock(key("k"), || {
+        let found = scene.look_up(key("k"), ACCESS);
+        assert!(matches!(found, MirrorLookup::Current(MirrorHit::Cached(_))));
+    }));
+}
+
+#[test]
+fn a_small_node_has_several_shards_and_still_mirrors_the_largest_values() {
+    let scene = Scene::new();
+    let value = Bytes::from(vec![7; 1 << 20]);
+    scene.mirror(key("a"), Value::Large(&value));
+    assert!(scene.ends_despite_lock(key("a"), || scene.mirror(key("b"), Value::Large(&value))));
+    assert!(scene.is_current(key("a"), ACCESS) && scene.is_current(key("b"), ACCESS));
+}
+
+#[test]
+fn a_cached_mirror_stops_answering_when_the_shared_one_does() {
+    let changes: [fn(&Scene); 4] = [
+        |scene| scene.mirrors.invalidate(key("k").hash),
+        |scene| scene.mirrors.invalidate_all(),
+        |scene| scene.mirrors.remove(key("k").hash),
+        |scene| scene.store.raise_floor(Version::start_of(NOW)),
+    ];
+    for change in changes {
+        let scene = Scene::new();
+        scene.mirror(key("k"), Value::Small(b"v"));
+        scene.heat(key("k"));
+        change(&scene);
+        assert!(!scene.is_current(key("k"), ACCESS));
+    }
+}
+
+#[test]
+fn hits_in_the_cache_protect_a_mirror_from_eviction() {
+    let scene = Scene::new();
+    scene.mirror(key("k"), Value::Small(b"v"));
+    scene.heat(key("k"));
+    for number in 0..5000 {
+        scene.mirror(key(&number.to_string()), Value::Small(&[7; 10_000]));
+        assert!(scene.is_current(key("k"), ACCESS), "after {number} others");
+    }
+}
+
+#[test]
+fn new_hot_keys_replace_those_that_have_cooled_down() {
+    let scene = Scene::new();
+    for numbers in [0..2000, 2000..4000, 4000..6000] {
+        let mut hits = 0;
+        for _ in 0..10 {
+            hits = 0;
+            for name in numbers.clone().map(|number| number.to_string()) {
+                if scene.is_current(key(&name), ACCESS) {
+                    hits += 1;
+                } else {
+                    scene.mirror(key(&name), Value::Small(&[7; 800]));
+                }
+            }
+        }
+        assert!(hits > 1900, "{hits}");
+    }
+}
+
+#[test]
+fn removed_mirrors_in_a_cache_are_bounded_and_count_until_they_are_swept() {
+    let scene = Scene::new();
+    scene.see(key("k"), 1);
+    let empty = scene.mirrors.bytes();
+    for name in (0..100).map(|number| number.to_string()) {
+        scene.mirror(key(&name), Value::Small(&[7; 16_000]));
+        scene.heat(key(&name));
+        scene.mirrors.remove(key(&name).hash);
+    }
+    let cached = scene.mirrors.bytes() - empty;
+    assert!((16_000..scene.store.memory_limit() / 100).contains(&cached), "{cached}");
+    scene.hot.sweep();
+    assert_eq!(scene.mirrors.bytes(), empty);
 }

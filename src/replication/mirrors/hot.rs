@@ -1,0 +1,179 @@
+//! One worker's cache of the mirrors that it reads most. A hit here takes no lock and changes no
+//! reference count, so workers that read the same key do not slow each other down.
+//!
+//! Nobody has to tell the cache of a change, because every hit is checked like one in the table.
+
+use super::table::MirrorTable;
+use super::{CopyAccess, Mirror, MirrorLookup, Mirrors};
+use ringcached_protocol::item::HashedKey;
+use ringcached_ring::KeyHash;
+use ringcached_store::Store;
+use std::cell::{Cell, Ref, RefCell};
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// One worker's access to the mirrors.
+pub(crate) struct HotMirrors {
+    mirrors: Arc<Mirrors>,
+    cache: RefCell<HotPlaces>,
+    hits_until_admission: Cell<u8>,
+}
+
+/// A key replaces whichever other key has its place.
+struct HotPlaces {
+    places: [Option<(KeyHash, Arc<Mirror>)>; PLACES],
+    bytes: usize,
+    /// The place that was last emptied for lack of memory.
+    hand: usize,
+}
+
+/// A mirror that has the answer to a read.
+#[derive(Debug)]
+pub(crate) enum MirrorHit<'a> {
+    /// It is in the worker's cache.
+    Cached(Ref<'a, Mirror>),
+    /// It comes from the table of the node.
+    FromTable(Arc<Mirror>),
+}
+
+impl HotMirrors {
+    /// Creates an empty cache.
+    pub(crate) fn new(mirrors: &Arc<Mirrors>) -> Self {
+        mirrors.caches.fetch_add(1, Ordering::Relaxed);
+        let places = [const { None }; PLACES];
+        Self {
+            mirrors: Arc::clone(mirrors),
+            cache: RefCell::new(HotPlaces { places, bytes: 0, hand: 0 }),
+            hits_until_admission: Cell::new(HITS_PER_ADMISSION),
+        }
+    }
+
+    /// Looks for the mirror of a key. The read lease has to be checked first, because a new one only
+    /// covers what is fetched after it has begun.
+    #[inline]
+    pub(crate) fn look_up(
+        &self,
+        key: HashedKey<'_>,
+        access: CopyAccess,
+        store: &Store,
+    ) -> MirrorLookup<'_> {
+        let Some(tables) = self.mirrors.tables.get() else { return MirrorLookup::NotMirrored };
+        if let Ok(mirror) = Ref::filter_map(self.cache.borrow(), |cache| cache.get(key.hash))
+            && tables.try_read(&mirror, key, access, store)
+        {
+            return MirrorLookup::Current(MirrorHit::Cached(mirror));
+        }
+        match tables.items.get(key.hash) {
+            Some(mirror) if tables.try_read(&mirror, key, access, store) => {
+                self.hits_until_admission.set(self.hits_until_admission.get() - 1);
+                if self.hits_until_admission.get() == 0 {
+                    self.admit(key.hash, Arc::clone(&mirror), &tables.items);
+                }
+                MirrorLookup::Current(MirrorHit::FromTable(mirror))
+            }
+            None if !tables.sightings.is_repeated(key.hash) => MirrorLookup::NotMirrored,
+            found => tables
+                .begin_fetch(found, key, access)
+                .map_or(MirrorLookup::NotMirrored, MirrorLookup::Fetch),
+        }
+    }
+
+    /// Frees the mirrors that have left the table. Call it about once a second, also on an idle
+    /// worker, because they take room from other mirrors until then.
+    pub(crate) fn sweep(&self) {
+        self.clear_if(|mirror| mirror.residency().has_left());
+    }
+
+    #[cold]
+    fn admit(&self, hash: KeyHash, mirror: Arc<Mirror>, table: &MirrorTable) {
+        self.hits_until_admission.set(HITS_PER_ADMISSION);
+        let caches = self.mirrors.caches.load(Ordering::Relaxed);
+        let bytes_max = table.capacity() as usize / CACHES_PART / caches;
+        // The cache is borrowed if the caller still has an earlier hit.
+        if mirror.memory() <= bytes_max
+            && let Ok(mut cache) = self.cache.try_borrow_mut()
+        {
+            cache.insert(hash, mirror, bytes_max, table);
+        }
+    }
+
+    fn clear_if(&self, is_unwanted: impl Fn(&Mirror) -> bool) {
+        let Some(tables) = self.mirrors.tables.get() else { return };
+        let mut cache = self.cache.borrow_mut();
+        for place in 0..PLACES {
+            if cache.places[place].as_ref().is_some_and(|(_, mirror)| is_unwanted(mirror)) {
+                cache.clear(place, &tables.items);
+            }
+        }
+    }
+}
+
+impl Drop for HotMirrors {
+    fn drop(&mut self) {
+        self.clear_if(|_| true);
+        self.mirrors.caches.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl fmt::Debug for HotMirrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HotMirrors").finish_non_exhaustive()
+    }
+}
+
+impl HotPlaces {
+    #[inline]
+    fn get(&self, hash: KeyHash) -> Option<&Mirror> {
+        let (cached, mirror) = self.places[hash.0 as usize % PLACES].as_ref()?;
+        (*cached == hash && !mirror.residency().has_left()).then_some(mirror)
+    }
+
+    fn insert(
+        &mut self,
+        hash: KeyHash,
+        mirror: Arc<Mirror>,
+        bytes_max: usize,
+        table: &MirrorTable,
+    ) {
+        let place = hash.0 as usize % PLACES;
+        self.clear(place, table);
+        self.bytes += mirror.memory();
+        while self.bytes > bytes_max {
+            self.hand = (self.hand + 1) % PLACES;
+            self.clear(self.hand, table);
+        }
+        table.charge(&mirror);
+        self.places[place] = Some((hash, mirror));
+    }
+
+    fn clear(&mut self, place: usize, table: &MirrorTable) {
+        if let Some((_, mirror)) = self.places[place].take() {
+            self.bytes -= mirror.memory();
+            table.release(&mirror);
+        }
+    }
+}
+
+impl Deref for MirrorHit<'_> {
+    type Target = Mirror;
+
+    #[inline]
+    fn deref(&self) -> &Mirror {
+        match self {
+            Self::Cached(mirror) => mirror,
+            Self::FromTable(mirror) => mirror,
+        }
+    }
+}
+
+/// If reads are spread over more keys than this, workers rarely meet in the table.
+const PLACES: usize = 256;
+
+/// One in this many hits in the table enters the cache. That soon catches a hot key, and costs the
+/// others little.
+pub(super) const HITS_PER_ADMISSION: u8 = 64;
+
+/// All caches together keep at most this part of the mirrors' memory from being freed.
+const CACHES_PART: usize = 4;

@@ -1,0 +1,237 @@
+//! Holds the mirrors within a memory limit. It does not know whether they are current.
+//!
+//! The shards share one budget, because a single value may need most of it. That rules out
+//! `quick_cache`, which gives each shard an equal part. Eviction follows SIEVE (Zhang et al., NSDI
+//! 2024): a hand moves from old mirrors to new ones, and evicts those that were not used lately.
+
+use super::mirror::Mirror;
+use crate::peers::hashed::HashMapByKey;
+use crossbeam_utils::CachePadded;
+use ringcached_ring::KeyHash;
+use std::array;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+/// The mirrors of a node, by the hash of their keys.
+pub(super) struct MirrorTable {
+    shards: Box<[CachePadded<RwLock<MirrorShard>>; SHARDS]>,
+    capacity: AtomicU64,
+    /// Includes the mirrors that have left the table, but are still in a worker's cache.
+    bytes: CachePadded<AtomicU64>,
+}
+
+#[derive(Default)]
+pub(super) struct MirrorShard {
+    /// Each mirror, with its position in `order`.
+    mirrors: HashMapByKey<(u64, Arc<Mirror>)>,
+    order: BTreeMap<u64, KeyHash>,
+    next_position: u64,
+    /// The positions that the hand has yet to visit in this lap.
+    lap: Range<u64>,
+}
+
+/// The table's bookkeeping for one mirror. It is part of the mirror, so that hits need no lock.
+#[derive(Debug, Default)]
+pub(super) struct Residency {
+    /// How many visits of the hand the mirror will survive.
+    uses: AtomicU8,
+    has_left: AtomicBool,
+    /// Counts the table and the workers' caches that have the mirror.
+    charges: AtomicU16,
+}
+
+impl MirrorTable {
+    pub(super) fn new(capacity: u64) -> Self {
+        Self {
+            shards: Box::new(array::from_fn(|_| CachePadded::default())),
+            capacity: capacity.into(),
+            bytes: CachePadded::default(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, hash: KeyHash) -> Option<Arc<Mirror>> {
+        self.read(shard_of(hash)).mirrors.get(&hash).map(|(_, mirror)| Arc::clone(mirror))
+    }
+
+    /// Adds or replaces the mirror of a key. If there is no room for it, the key has none afterwards.
+    pub(super) fn insert(&self, hash: KeyHash, mirror: Mirror) {
+        let bytes = mirror.memory() as u64;
+        let replaced_bytes = self.get(hash).map_or(0, |old| old.memory() as u64);
+        let home = shard_of(hash);
+        if bytes > self.capacity() || !self.make_room(bytes.saturating_sub(replaced_bytes), home) {
+            return self.remove(hash);
+        }
+        let mirror = Arc::new(mirror);
+        // The old mirror is freed outside the lock.
+        let replaced = {
+            let mut shard = self.write(home);
+            let replaced = shard.insert(hash, Arc::clone(&mirror));
+            // In this order, other workers never see both in the budget, and evict nothing for that.
+            if let Some(replaced) = &replaced {
+                self.retire(replaced);
+            }
+            self.charge(&mirror);
+            replaced
+        };
+        drop(replaced);
+        // Another worker may have taken the room, or may still have the old mirror in its cache.
+        self.make_room(0, home);
+    }
+
+    pub(super) fn remove(&self, hash: KeyHash) {
+        let removed = self.write(shard_of(hash)).remove(hash);
+        if let Some(mirror) = removed {
+            self.retire(&mirror);
+        }
+    }
+
+    /// Counts the memory of a mirror until [`Self::release`], even if it leaves the table first.
+    pub(super) fn charge(&self, mirror: &Mirror) {
+        if mirror.residency().charges.fetch_add(1, Ordering::AcqRel) == 0 {
+            self.bytes.fetch_add(mirror.memory() as u64, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn release(&self, mirror: &Mirror) {
+        if mirror.residency().charges.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.bytes.fetch_sub(mirror.memory() as u64, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(super) fn capacity(&self) -> u64 {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_capacity(&self, capacity: u64) {
+        self.capacity.store(capacity, Ordering::Relaxed);
+        self.make_room(0, 0);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        (0..SHARDS).map(|shard| self.read(shard).mirrors.len()).sum()
+    }
+
+    /// Evicts from one shard after the other until `bytes` are free. Returns whether they are.
+    fn make_room(&self, bytes: u64, mut shard: usize) -> bool {
+        let mut failures = 0;
+        while self.bytes() + bytes > self.capacity() {
+            let mut locked = self.write(shard);
+            if let Some(mirror) = locked.evict() {
+                drop(locked);
+                self.retire(&mirror);
+                failures = 0;
+            } else {
+                failures += 1;
+                if failures > FAILURES_MAX {
+                    return false;
+                }
+                if failures >= SHARDS || locked.mirrors.len() > SPARSE_LEN {
+                    locked.begin_lap();
+                }
+            }
+            shard = (shard + 1) % SHARDS;
+        }
+        true
+    }
+
+    fn retire(&self, mirror: &Mirror) {
+        mirror.residency().has_left.store(true, Ordering::Release);
+        self.release(mirror);
+    }
+
+    #[inline]
+    fn read(&self, shard: usize) -> RwLockReadGuard<'_, MirrorShard> {
+        self.shards[shard].read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn write(&self, shard: usize) -> RwLockWriteGuard<'_, MirrorShard> {
+        self.shards[shard].write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MirrorShard {
+    /// Returns the previous mirror of the key, whose position and uses the new one takes over.
+    fn insert(&mut self, hash: KeyHash, mirror: Arc<Mirror>) -> Option<Arc<Mirror>> {
+        if let Some((_, old)) = self.mirrors.get_mut(&hash) {
+            let uses = old.residency().uses.load(Ordering::Relaxed);
+            mirror.residency().uses.store(uses, Ordering::Relaxed);
+            return Some(std::mem::replace(old, mirror));
+        }
+        self.mirrors.insert(hash, (self.next_position, mirror));
+        self.order.insert(self.next_position, hash);
+        self.next_position += 1;
+        None
+    }
+
+    fn remove(&mut self, hash: KeyHash) -> Option<Arc<Mirror>> {
+        let (position, mirror) = self.mirrors.remove(&hash)?;
+        self.order.remove(&position);
+        Some(mirror)
+    }
+
+    /// Takes out the next mirror without uses, unless the lap ends first.
+    fn evict(&mut self) -> Option<Arc<Mirror>> {
+        let mut ahead = self.order.range(self.lap.clone());
+        let unused = ahead.find(|(_, hash)| !self.mirrors[hash].1.residency().take_use());
+        let Some((&position, &hash)) = unused else {
+            self.lap.start = self.next_position.min(self.lap.end);
+            return None;
+        };
+        self.lap.start = position;
+        self.remove(hash)
+    }
+
+    /// A lap needs an end, or a stream of new mirrors would keep the hand from the old ones.
+    fn begin_lap(&mut self) {
+        self.lap = 0..self.next_position + self.mirrors.len().max(SPARSE_LEN) as u64;
+    }
+}
+
+impl Residency {
+    /// Protects the mirror from eviction. For a hot one, this only writes after a visit of the hand.
+    #[inline]
+    pub(super) fn add_use(&self) {
+        let uses = self.uses.load(Ordering::Relaxed);
+        if uses < USES_MAX {
+            self.uses.store(uses + 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the mirror was replaced, removed or evicted.
+    #[inline]
+    pub(super) fn has_left(&self) -> bool {
+        self.has_left.load(Ordering::Acquire)
+    }
+
+    fn take_use(&self) -> bool {
+        let fewer = |uses: u8| uses.checked_sub(1);
+        self.uses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok()
+    }
+}
+
+/// The hash tables use the lowest and the highest bits of a hash.
+#[inline]
+pub(super) fn shard_of(hash: KeyHash) -> usize {
+    (hash.0 >> 32) as usize % SHARDS
+}
+
+/// As many as the largest store has stripes.
+const SHARDS: usize = 64;
+
+/// With this few mirrors, as large values cause, short laps would wear down the uses of hot ones. So
+/// such a shard only begins a new lap if no other one has a victim.
+const SPARSE_LEN: usize = 4;
+
+/// More would keep mirrors for long after their keys have cooled down.
+const USES_MAX: u8 = 3;
+
+/// This many laps find a victim, unless all mirrors are read faster than the hand moves.
+const FAILURES_MAX: usize = SHARDS * (USES_MAX as usize + 3);
