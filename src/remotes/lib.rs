@@ -1,8 +1,9 @@
 //! The other caches that this cluster keeps from serving stale values: the fleet that it replaces, and
 //! the clusters of other regions.
 //!
-//! This module has the state that all threads share. Workers add to the [`RemoteOutbox`], and never wait for
-//! a remote unless they look up a miss there. The connections belong to the relay thread.
+//! This module has the state that all threads share. Workers stage their changes for the outbox
+//! without taking its lock, and never wait for a remote unless they look up a miss there. The
+//! connections belong to the relay thread.
 
 mod backlog;
 pub(crate) mod config;
@@ -11,10 +12,12 @@ mod inbound;
 pub(crate) mod lookup;
 mod outbox;
 mod peer_outbox;
+mod staging;
 #[cfg(test)]
 mod tests;
 
 
+use crossbeam_utils::CachePadded;
 use outbox::{ClusterProgress, RemoteOutbox};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_protocol::memcache::text::RegionHeartbeat;
@@ -22,11 +25,13 @@ use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
 use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
+use staging::{OutboxStaging, STAGED_HIGH, STAGED_MAX};
+use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::Notify;
 
 pub use backlog::Invalidation;
 pub use config::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemoteTarget, RemotesConfig};
@@ -46,20 +51,36 @@ pub struct Remotes {
     has_targets: AtomicBool,
     tells_writes_apart: AtomicBool,
     reads_through: AtomicBool,
-    state: Mutex<RemotesState>,
+    staging: Arc<OutboxStaging>,
+    /// Requests for keys do not take this lock.
+    state: CachePadded<Mutex<RemotesState>>,
+    /// Wakes [`Self::keep_collecting`].
+    collection_due: Notify,
+    /// Whether the next change has to wake the senders.
+    may_sender_wait: CachePadded<AtomicBool>,
     /// Wakes the senders.
     queued: Notify,
     /// Has the other nodes told of the outbox at once.
     report_due: Notify,
     sources: Published<Vec<Arc<LookupSource>>>,
-    lookup_memory: Semaphore,
+    lookup_progress: Published<LookupProgress>,
+    lookup_bytes: CachePadded<AtomicUsize>,
+}
+
+/// How far the servers that answer lookups had got at one moment.
+#[derive(Debug, Default)]
+struct LookupProgress {
+    at: Timestamp,
+    /// This node's last change before that moment.
+    last_number: u64,
+    /// For each target, the time of the oldest change that it may lack, apart from later ones here.
+    current_until: BTreeMap<u64, Timestamp>,
 }
 
 #[derive(Debug)]
 struct RemotesState {
     outbox: RemoteOutbox,
     region: Option<String>,
-    is_sender_idle: bool,
     /// When a delayed `flush_all` takes effect.
     flush_at: Option<Timestamp>,
     /// What has happened since the last tick.
@@ -69,36 +90,48 @@ struct RemotesState {
 impl RemotesState {
     fn queue_due_flush(&mut self, now: Timestamp) {
         if self.flush_at.take_if(|at| *at <= now).is_some() {
-            self.outbox.push(None, KeyChange::Delete, now);
+            self.outbox.push_flush(KeyChange::Delete, now);
         }
     }
 }
 
 impl Remotes {
     pub fn new(started: Timestamp) -> Self {
+        let outbox = RemoteOutbox::new(started);
         Self {
             has_targets: AtomicBool::new(false),
             tells_writes_apart: AtomicBool::new(false),
             reads_through: AtomicBool::new(false),
-            state: Mutex::new(RemotesState {
-                outbox: RemoteOutbox::new(started),
+            staging: Arc::clone(outbox.staging()),
+            state: CachePadded::new(Mutex::new(RemotesState {
+                outbox,
                 region: None,
-                is_sender_idle: false,
                 flush_at: None,
                 events: Vec::new(),
-            }),
+            })),
+            collection_due: Notify::new(),
+            may_sender_wait: CachePadded::default(),
             queued: Notify::new(),
             report_due: Notify::new(),
             sources: Published::default(),
-            lookup_memory: Semaphore::new(LOOKUP_BYTES_MAX),
+            lookup_progress: Published::default(),
+            lookup_bytes: CachePadded::default(),
         }
+    }
+
+    /// Locks the state, and brings the outbox up to date.
+    fn state(&self) -> MutexGuard<'_, RemotesState> {
+        let mut state = self.state.locked();
+        state.outbox.collect();
+        state
     }
 
     /// Replaces the remotes. Those that stay keep their backlog.
     pub fn configure(&self, config: &RemotesConfig, now: Timestamp) {
-        let mut state = self.state.locked();
+        let mut state = self.state();
         state.outbox.configure(config, now);
         state.region.clone_from(&config.region);
+        self.publish_progress(&state.outbox, now);
         let set = |flag: &AtomicBool, is_meant: fn(&RemoteTarget) -> bool| {
             flag.store(state.outbox.targets().any(is_meant), Ordering::Release);
         };
@@ -113,6 +146,7 @@ impl Remotes {
     }
 
     /// Whether it matters what a write replaces.
+    #[inline]
     pub fn tells_writes_apart(&self) -> bool {
         self.tells_writes_apart.load(Ordering::Relaxed)
     }
@@ -124,23 +158,23 @@ impl Remotes {
     }
 
     pub fn targets(&self) -> Vec<RemoteTarget> {
-        self.state.locked().outbox.targets().cloned().collect()
+        self.state().outbox.targets().cloned().collect()
     }
 
     /// The name of this region.
     pub fn region(&self) -> Option<String> {
-        self.state.locked().region.clone()
+        self.state().region.clone()
     }
 
     // Changes.
 
     /// Queues a change that this node has made as the primary. Returns what its replicas have to keep.
     pub fn queue(&self, key: &[u8], change: KeyChange, now: Timestamp) -> Option<QueuedChange> {
-        let mut state = self.state.locked();
-        let queued = state.outbox.push(Some(key), change, now)?;
-        let is_sender_idle = mem::take(&mut state.is_sender_idle);
-        drop(state);
-        if is_sender_idle {
+        let (queued, staged) = self.staging.add_own(key, change, now)?;
+        self.limit_staged(staged);
+        if self.may_sender_wait.load(Ordering::SeqCst)
+            && self.may_sender_wait.swap(false, Ordering::SeqCst)
+        {
             self.queued.notify_waiters();
         }
         Some(queued)
@@ -149,7 +183,7 @@ impl Remotes {
     /// Queues a client's `flush_all` once it takes effect. It replaces one that is still to come.
     pub fn queue_flush(&self, at: Timestamp, now: Timestamp) {
         if self.has_targets() {
-            let mut state = self.state.locked();
+            let mut state = self.state();
             state.queue_due_flush(now);
             state.flush_at = Some(at);
             state.queue_due_flush(now);
@@ -159,29 +193,45 @@ impl Remotes {
 
     /// Records that all items were dropped for the sake of another cluster. The fleet may have them too.
     pub fn queue_drop(&self, now: Timestamp) {
-        self.state.locked().outbox.push(None, KeyChange::FromRemote, now);
+        self.state().outbox.push_flush(KeyChange::FromRemote, now);
         self.queued.notify_waiters();
     }
 
     /// Keeps the entry that came with a copy.
     pub fn keep(&self, from: NodeId, key: &[u8], queued: QueuedChange, now: Timestamp) {
         if self.has_targets() {
-            self.state.locked().outbox.keep(from, key, queued, now);
+            self.limit_staged(self.staging.add_standby(from, key, queued, now));
+        }
+    }
+
+    fn limit_staged(&self, staged: usize) {
+        match staged {
+            STAGED_HIGH => self.collection_due.notify_one(),
+            STAGED_MAX.. => drop(self.state()),
+            _ => {}
         }
     }
 
     // Delivery.
 
+    /// Moves staged entries into the outbox when they pile up, as they do while no sender is connected.
+    /// Spawn it on the relay thread, or else the workers have to do that.
+    pub(crate) async fn keep_collecting(&self) {
+        loop {
+            self.collection_due.notified().await;
+            drop(self.state());
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// What to send to a target after the entry with number `sent`. If there is nothing, this waits
     /// until there may be, and returns nothing.
     pub async fn next_batch(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
         let queued = self.queued.notified();
-        let batch = {
-            let mut state = self.state.locked();
-            let batch = state.outbox.batch_after(target, sent, keys_max);
-            state.is_sender_idle |= batch.is_empty();
-            batch
-        };
+        // A worker draws its number and then reads the flag. So it either sees the flag, or its entry
+        // is collected here.
+        self.may_sender_wait.store(true, Ordering::SeqCst);
+        let batch = self.state().outbox.batch_after(target, sent, keys_max);
         if batch.is_empty() {
             queued.await;
         }
@@ -190,16 +240,16 @@ impl Remotes {
 
     /// Records that a target has executed a batch, and all before it.
     pub fn acknowledge(&self, target: u64, last: &Invalidation) {
-        self.state.locked().outbox.acknowledge(target, last);
+        self.state().outbox.acknowledge(target, last);
     }
 
     /// Records why a target cannot be reached, or that it can. Returns the previous reason.
     pub fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
-        self.state.locked().outbox.set_error(target, error)
+        self.state().outbox.set_error(target, error)
     }
 
     pub fn is_delivered(&self) -> bool {
-        self.state.locked().outbox.is_empty()
+        self.state().outbox.is_empty()
     }
 
     // The other nodes, and the other regions.
@@ -211,24 +261,26 @@ impl Remotes {
 
     /// Does what is due, and returns what the caller has to do.
     pub fn tick(&self, cluster: ClusterFacts, now: Timestamp) -> Vec<OutboxEvent> {
-        let mut state = self.state.locked();
+        let mut state = self.state();
         state.queue_due_flush(now);
         let mut events = mem::take(&mut state.events);
         events.extend(state.outbox.tick(cluster, now));
+        self.publish_progress(&state.outbox, now);
         self.queued.notify_waiters();
         events
     }
 
     /// What this node tells the others of its outbox.
     pub fn report(&self, now: Timestamp) -> OutboxReport {
-        self.state.locked().outbox.report(now)
+        self.state().outbox.report(now)
     }
 
     pub fn receive_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
         if self.has_targets() {
-            let mut state = self.state.locked();
+            let mut state = self.state();
             let events = state.outbox.receive_report(from, report, now);
             state.events.extend(events);
+            self.publish_progress(&state.outbox, now);
         }
     }
 
@@ -239,57 +291,60 @@ impl Remotes {
     }
 
     fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
-        self.state.locked().outbox.progress(target, now)
+        self.state().outbox.progress(target, now)
     }
 
     pub fn receive_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
         let current_until = now - Duration::from_millis(heartbeat.lag_ms);
         let region = RemoteTarget::id_of(heartbeat.name);
-        let outbox = &mut self.state.locked().outbox;
+        let outbox = &mut self.state().outbox;
         outbox.receive_heartbeat(region, current_until, heartbeat.history);
     }
 
     pub fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
-        self.state.locked().outbox.reports(now)
+        self.state().outbox.reports(now)
     }
 
     // Stops and restarts.
 
     /// Does what [`RemoteOutbox::close`] does, and returns the possible heirs.
     pub fn close(&self, live: &[NodeId], now: Timestamp) -> Vec<NodeId> {
-        let mut state = self.state.locked();
+        let mut state = self.state();
         state.queue_due_flush(now);
         let events = state.outbox.close(live, now);
         state.events.extend(events);
+        self.publish_progress(&state.outbox, now);
         self.report_due.notify_one();
         state.outbox.heirs(now)
     }
 
     /// The next entries for an heir, and the number of the last one.
     pub fn next_portion(&self) -> Option<(OutboxEntries, u64)> {
-        self.state.locked().outbox.portions().next()
+        self.state().outbox.portions().next()
     }
 
     /// See [`RemoteOutbox::release`].
     pub fn release(&self, target: u64, last: u64) {
-        self.state.locked().outbox.release(target, last);
+        self.state().outbox.release(target, last);
     }
 
     /// See [`RemoteOutbox::inherit`].
     pub fn inherit(&self, portion: &OutboxEntries, now: Timestamp) -> bool {
-        let is_taken = self.state.locked().outbox.inherit(portion, now);
+        let mut state = self.state();
+        let is_taken = state.outbox.inherit(portion, now);
+        self.publish_progress(&state.outbox, now);
         self.report_due.notify_one();
         is_taken
     }
 
     /// The outbox for a warm file. None without remotes.
     pub fn save(&self, now: Timestamp) -> Option<SavedOutbox> {
-        self.has_targets().then(|| self.state.locked().outbox.save(now))
+        self.has_targets().then(|| self.state().outbox.save(now))
     }
 
     /// Takes over the outbox of the previous process. Call it before [`Self::configure`].
     pub fn restore(&self, saved: SavedOutbox) {
-        self.state.locked().outbox.restore(saved);
+        self.state().outbox.restore(saved);
     }
 
     // Imports and lookups.
@@ -298,6 +353,30 @@ impl Remotes {
     pub fn import_version(&self, target: u64, now: Timestamp) -> Version {
         self.progress(target, now)
             .map_or(Version::ZERO, |progress| first_version_after(progress.current_until))
+    }
+
+    /// Like [`Self::import_version`] for a server that answers lookups, but without a lock. It may lag
+    /// by one tick, which only makes the store doubt more items.
+    pub(crate) fn lookup_version(&self, target: u64, now: Timestamp) -> Version {
+        let progress = self.lookup_progress.load();
+        let Some(&current_until) = progress.current_until.get(&target) else {
+            return Version::ZERO;
+        };
+        let has_changed = self.staging.last_number() != progress.last_number;
+        let known_until = if has_changed { progress.at.min(now) } else { now };
+        first_version_after(current_until.min(known_until))
+    }
+
+    /// Call it after anything that may reveal an older change that a target lacks.
+    fn publish_progress(&self, outbox: &RemoteOutbox, now: Timestamp) {
+        let end_of_time = Timestamp::from_unix_ms(u64::MAX);
+        let sources = outbox.targets().filter(|target| target.read_through().is_some());
+        let current_until = sources
+            .map(RemoteTarget::id)
+            .filter_map(|id| Some((id, outbox.progress(id, end_of_time)?.current_until)))
+            .collect();
+        let last_number = outbox.last_number();
+        self.lookup_progress.publish(LookupProgress { at: now, last_number, current_until });
     }
 
     /// Makes a server available for lookups, until the guard is dropped.
@@ -312,8 +391,23 @@ impl Remotes {
     }
 
     /// Reserves memory for values that were looked up, if there is enough.
-    pub fn reserve_lookup_memory(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
-        self.lookup_memory.try_acquire_many(bytes.try_into().ok()?).ok()
+    pub fn reserve_lookup_memory(&self, bytes: usize) -> Option<LookupMemory<'_>> {
+        let add = |used: usize| used.checked_add(bytes).filter(|&sum| sum <= LOOKUP_BYTES_MAX);
+        self.lookup_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(LookupMemory { used: &self.lookup_bytes, bytes })
+    }
+}
+
+/// Reserved memory for values that were looked up. A semaphore would take a lock to give it back.
+#[derive(Debug)]
+pub(crate) struct LookupMemory<'a> {
+    used: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl Drop for LookupMemory<'_> {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

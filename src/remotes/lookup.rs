@@ -1,26 +1,46 @@
 //! Asks the servers of the old fleet for keys that this cluster lacks.
+//!
+//! Every lookup goes to every server, so the lock of a connection would be one for the whole node.
+//! Workers therefore send their lookups to the relay thread, through a channel without a lock.
 
 
+use futures_util::{StreamExt, stream};
 use futures_util::future::{Either, join_all, select};
 use ringcached_client::internal::{RemoteItem, RemoteServer};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
 
 /// A connection to a server that has items for this cluster.
 #[derive(Debug)]
 pub struct LookupSource {
     target: u64,
-    server: Arc<RemoteServer>,
+    /// A client waits for one lookup at a time, and after a timeout no more are sent. So the
+    /// connection limit bounds this queue.
+    lookups: mpsc::UnboundedSender<QueuedLookup>,
     timeout: Duration,
     /// It has kept clients waiting, and is left alone until it answers a heartbeat.
     is_slow: AtomicBool,
 }
 
+struct QueuedLookup {
+    keys: Vec<Box<[u8]>>,
+    room_bytes: usize,
+    /// Dropped if the server fails.
+    reply: oneshot::Sender<Vec<Option<RemoteItem>>>,
+}
+
 impl LookupSource {
+    /// Spawns a task on the current runtime, which asks the server for as long as the source exists.
     pub fn new(target: u64, server: Arc<RemoteServer>, timeout: Duration) -> Self {
-        Self { target, server, timeout, is_slow: AtomicBool::new(false) }
+        let (lookups, mut queued) = mpsc::unbounded_channel::<QueuedLookup>();
+        tokio::spawn(async move {
+            let queued = stream::poll_fn(|context| queued.poll_recv(context));
+            queued.for_each_concurrent(None, |lookup| lookup.ask(&server)).await;
+        });
+        Self { target, lookups, timeout, is_slow: AtomicBool::new(false) }
     }
 
     pub fn target(&self) -> u64 {
@@ -42,12 +62,31 @@ impl LookupSource {
         room_bytes: usize,
         timeout: impl Future<Output = ()>,
     ) -> Vec<Option<RemoteItem>> {
-        match select(pin!(self.server.fetch(keys, room_bytes)), pin!(timeout)).await {
+        let (reply, items) = oneshot::channel();
+        let keys = keys.iter().copied().map(Box::from).collect();
+        // If the relay thread has ended, this drops `reply`.
+        let _ = self.lookups.send(QueuedLookup { keys, room_bytes, reply });
+        match select(items, pin!(timeout)).await {
             Either::Left((Ok(items), _)) => items,
             Either::Left((Err(_), _)) | Either::Right(_) => {
                 self.is_slow.store(true, Ordering::Relaxed);
                 Vec::new()
             }
+        }
+    }
+}
+
+impl QueuedLookup {
+    async fn ask(mut self, server: &RemoteServer) {
+        let keys: Vec<&[u8]> = self.keys.iter().map(|key| &**key).collect();
+        let fetched = tokio::select! {
+        biased;
+        () = self.reply.closed() => return,
+        fetched = server.fetch(&keys, self.room_bytes) => fetched,
+        };
+        if let Ok(items) = fetched {
+            // The worker may just have given up.
+            let _ = self.reply.send(items);
         }
     }
 }
@@ -72,4 +111,37 @@ pub async fn look_up<F: Future<Output = ()>>(
 fn agreed<'a>(mut items: impl Iterator<Item = &'a RemoteItem>) -> Option<RemoteItem> {
     let first = items.next()?;
     items.all(|item| item.value == first.value && item.flags == first.flags).then(|| first.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use ringcached_client::ClientBuilder;
+    use super::*;
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+    use tokio::time::sleep;
+
+
+    #[tokio::test]
+    async fn only_the_relay_thread_uses_the_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let timeout = Duration::from_secs(10);
+        let access = ClientBuilder::default().timeout(timeout);
+        let server = RemoteServer::open(&access, &address).await.unwrap();
+        let sources = [Arc::new(LookupSource::new(1, Arc::new(server), timeout))];
+        // This one is given up before the task has run, so the server never hears of it.
+        assert_eq!(look_up(&sources, &[b"early"], 1000, sleep).now_or_never(), None);
+
+        let mut socket = BufReader::new(listener.accept().await.unwrap().0);
+        let serve = async {
+            let mut request = String::new();
+            socket.read_line(&mut request).await.unwrap();
+            assert!(request.starts_with("mg k "), "{request}");
+            socket.write_all(b"VA 1 f7 t-1\r\nv\r\n").await.unwrap();
+        };
+        let (items, ()) = tokio::join!(look_up(&sources, &[b"k"], 1000, sleep), serve);
+        assert_eq!(items, [Some(RemoteItem { flags: 7, ttl: None, value: "v".into() })]);
+    }
 }

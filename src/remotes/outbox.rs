@@ -17,11 +17,12 @@ use crate::peer_outbox::{PeerOutbox, flush_from};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
-use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, OutboxState, SavedOutbox, TargetProgress};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
+use super::staging::OutboxStaging;
 
 /// A node that has not reported for this long has its entries delivered by its replicas. If it was only
 /// slow, some keys are invalidated twice.
@@ -39,6 +40,8 @@ const HEAL_WAIT: Duration = Duration::from_secs(15);
 pub(crate) struct RemoteOutbox {
     started: Timestamp,
     queue_bytes: usize,
+    staging: Arc<OutboxStaging>,
+    /// All entries up to this number have been collected, and no later one.
     last_number: u64,
     queues: Vec<TargetQueue>,
     peers: BTreeMap<NodeId, PeerOutbox>,
@@ -103,6 +106,7 @@ impl RemoteOutbox {
         Self {
             started,
             queue_bytes: 0,
+            staging: Arc::default(),
             last_number: 0,
             queues: Vec::new(),
             peers: BTreeMap::new(),
@@ -124,6 +128,7 @@ impl RemoteOutbox {
                 None => TargetQueue::new(target, now),
             });
         }
+        self.staging.set_targets(&self.targets().cloned().collect());
         self.queue_bytes = config.queue_bytes;
         let restored = mem::take(&mut self.restored);
         self.merge_inbound(&restored.targets, now);
@@ -135,32 +140,53 @@ impl RemoteOutbox {
         }
     }
 
-    /// Queues a change for the targets that want it. No key means all of them.
-    pub(crate) fn push(
-        &mut self,
-        key: Option<&[u8]>,
-        change: KeyChange,
-        now: Timestamp,
-    ) -> Option<QueuedChange> {
-        let mut queues =
-            self.queues.iter_mut().filter(|queue| queue.target.wants(key, change)).peekable();
-        queues.peek()?;
-        self.last_number += 1;
-        let number = self.last_number;
-        let entry = Invalidation { number, made: now, change, key: key.map(Arc::from) };
-        for queue in queues {
-            queue.backlog.push(entry.clone(), self.queue_bytes);
-        }
-        Some(QueuedChange { number, change })
+    pub(super) fn staging(&self) -> &Arc<OutboxStaging> {
+        &self.staging
     }
 
-    /// Keeps an entry of another node's outbox.
-    pub(crate) fn keep(&mut self, from: NodeId, key: &[u8], queued: QueuedChange, now: Timestamp) {
-        let QueuedChange { number, change } = queued;
-        let entry = Invalidation { number, made: now, change, key: Some(key.into()) };
-        let peer = self.peers.entry(from).or_insert_with(|| PeerOutbox::new(now));
-        for queue in self.queues.iter().filter(|queue| queue.target.wants(Some(key), change)) {
-            peer.keep(queue.target.id(), entry.clone(), self.queue_bytes);
+    pub(super) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    /// Takes over the entries that workers have staged. Call it before any other method.
+    pub(crate) fn collect(&mut self) {
+        self.collect_own(self.staging.last_number());
+        for (from, entry) in self.staging.take_standby() {
+            let peer = self.peers.entry(from).or_insert_with(|| PeerOutbox::new(entry.made));
+            for queue in self.queues.iter().filter(|queue| queue.wants(&entry)) {
+                peer.keep(queue.target.id(), entry.clone(), self.queue_bytes);
+            }
+        }
+    }
+
+    fn collect_own(&mut self, last: u64) {
+        if last > self.last_number {
+            for entry in self.staging.take_own(last) {
+                self.enqueue(&entry);
+            }
+            self.last_number = last;
+        }
+    }
+
+    /// The number for an entry that goes straight into a queue, behind all with lower numbers.
+    fn next_number(&mut self) -> u64 {
+        let number = self.staging.draw_number();
+        self.collect_own(number - 1);
+        self.last_number = number;
+        number
+    }
+
+    /// Queues a change of all keys for the targets that want it.
+    pub(super) fn push_flush(&mut self, change: KeyChange, now: Timestamp) {
+        if self.targets().any(|target| target.wants(None, change)) {
+            let number = self.next_number();
+            self.enqueue(&Invalidation { number, made: now, change, key: None });
+        }
+    }
+
+    fn enqueue(&mut self, entry: &Invalidation) {
+        for queue in self.queues.iter_mut().filter(|queue| queue.wants(entry)) {
+            queue.backlog.push(entry.clone(), self.queue_bytes);
         }
     }
 
@@ -315,8 +341,7 @@ impl RemoteOutbox {
     }
 
     fn enqueue_adopted(&mut self, target: u64, entry: Invalidation) {
-        self.last_number += 1;
-        let entry = Invalidation { number: self.last_number, ..entry };
+        let entry = Invalidation { number: self.next_number(), ..entry };
         let bytes_max = self.queue_bytes;
         if let Some(queue) = self.queue_mut(target) {
             queue.backlog.adopt(entry, bytes_max);
@@ -533,6 +558,10 @@ impl TargetQueue {
             delivered: 0,
             flushes: 0,
         }
+    }
+
+    fn wants(&self, entry: &Invalidation) -> bool {
+        self.target.wants(entry.key.as_deref(), entry.change)
     }
 
     fn current_until(&self, now: Timestamp) -> Timestamp {

@@ -107,11 +107,12 @@ impl OutboxCluster {
     /// Deletes a key at the first of its owners.
     fn delete(&mut self, key: &str, owners: &[usize]) {
         let now = self.now;
-        let queued =
-            self.node(owners[0]).push(Some(key.as_bytes()), KeyChange::Delete, now).unwrap();
+        let staging = self.node(owners[0]).staging();
+        let (queued, _) = staging.add_own(key.as_bytes(), KeyChange::Delete, now).unwrap();
         for &replica in &owners[1..] {
-            self.node(replica).keep(id(owners[0]), key.as_bytes(), queued, now);
+            self.node(replica).staging().add_standby(id(owners[0]), key.as_bytes(), queued, now);
         }
+        self.nodes.iter_mut().flatten().for_each(RemoteOutbox::collect);
     }
 
     /// Delivers the backlogs of all nodes, and returns their different entries.
@@ -274,7 +275,7 @@ fn a_partition_flushes_nothing() {
 fn a_flush_outlives_the_node_that_owed_it() {
     let mut cluster = OutboxCluster::new(3);
     let now = cluster.now;
-    cluster.node(0).push(None, KeyChange::Delete, now);
+    cluster.node(0).push_flush(KeyChange::Delete, now);
     cluster.run_s(1);
     cluster.nodes[0] = None;
     cluster.run_s(10);
