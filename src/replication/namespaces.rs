@@ -3,6 +3,8 @@
 //! A namespace only decides what a node keeps, never which value is current. So the nodes need not
 //! switch at the same moment: each follows the list that its ring names, as soon as it has that.
 
+
+use crate::observe::per_thread::PerThread;
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceList, NamespaceTable};
 use ringcached_protocol::item::Version;
 use ringcached_store::Store;
@@ -21,7 +23,7 @@ pub struct Namespaces {
     state: Mutex<NamespacesState>,
     workers: Box<[Arc<NamespaceCounters>]>,
     /// Counts the reads that this process answers without a connection.
-    local_reads: NamespaceCounters,
+    local_reads: PerThread<NamespaceCounters>,
 }
 
 #[derive(Debug)]
@@ -52,7 +54,7 @@ impl Namespaces {
                 copies_added_at: Version::ZERO,
             }),
             workers: (0..workers).map(|_| Arc::default()).collect(),
-            local_reads: NamespaceCounters::default(),
+            local_reads: PerThread::default(),
         }
     }
 
@@ -132,7 +134,7 @@ impl Namespaces {
     /// All that was ever counted under each number.
     pub fn totals_by_number(&self, store: &Store) -> Vec<NamespaceTotals> {
         let totals = |(id, stored)| {
-            let all = || self.workers.iter().map(|worker| &**worker).chain([&self.local_reads]);
+            let all = || self.workers.iter().map(|worker| &**worker).chain(self.local_reads.all());
             let sum = |counted| all().map(|counters| counters.of(id, counted).count()).sum();
             let [hits, misses, writes, errors] =
                 [Counted::Hit, Counted::Miss, Counted::Write, Counted::Error].map(sum);
@@ -142,7 +144,7 @@ impl Namespaces {
     }
 
     pub fn count_local_read(&self, key: &[u8], counted: Counted) {
-        self.local_reads.of(self.table.load().of_key(key), counted).add_from_any_thread(1);
+        self.local_reads.own().of(self.table.load().of_key(key), counted).add(1);
     }
 
     pub(crate) fn for_worker(&self, worker: usize) -> WorkerNamespaces {

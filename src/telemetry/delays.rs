@@ -4,6 +4,7 @@
 //! virtual machine or a stop signal.
 
 
+use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::Delay;
 use ringcached_ring::NodeId;
@@ -29,12 +30,12 @@ const PERIODS_REPORTED: usize = 32;
 pub struct Delays {
     stalls: Mutex<DelayPeriods>,
     /// Each worker has its own, because all of them wait when a replica is slow.
-    replica_waits: Box<[Mutex<DelayPeriods>]>,
+    replica_waits: Box<[CachePadded<Mutex<DelayPeriods>>]>,
 }
 
 impl Delays {
     pub(crate) fn new(workers: usize) -> Self {
-        let replica_waits = (0..workers).map(|_| Mutex::default()).collect();
+        let replica_waits = (0..workers).map(|_| CachePadded::default()).collect();
         Self { stalls: Mutex::default(), replica_waits }
     }
 

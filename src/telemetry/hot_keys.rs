@@ -7,6 +7,7 @@
 //!
 //! Rates cover the last five seconds. A key shows its true rate that soon, and is gone as quickly.
 
+
 use crate::prefix_loads::prefix_of;
 use ringcached_protocol::item::{Op, Timestamp, UriEncoded};
 use ringcached_report::{HotKey, KeyPrefix};
@@ -70,6 +71,7 @@ impl SampledOp {
 /// The hot keys of one worker in each of the last seconds, oldest first. A report shares the
 /// sketches instead of copying them, so it hardly holds the worker up.
 #[derive(Debug, Default)]
+#[repr(align(128))]
 pub struct HotKeys(Mutex<VecDeque<Arc<HotKeySketches>>>);
 
 /// The samples of one second.
@@ -258,9 +260,10 @@ fn heaviest_by<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use rand::{RngExt, SeedableRng};
     use rand_xoshiro::SplitMix64;
+    use super::*;
+
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 

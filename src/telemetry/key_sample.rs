@@ -1,5 +1,6 @@
 //! Collects the accesses to the keys that the forecast simulates, until a background thread takes them.
 
+
 use ringcached_forecast::{AccessKind, KeyAccess, SampleRate};
 use ringcached_protocol::item::{HashedKey, Op, Outcome, Request, Response, StoreMode, Timestamp};
 use ringcached_ring::KeyHash;
@@ -8,6 +9,7 @@ use std::array;
 use std::mem;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use super::per_thread::PerThread;
 
 /// A list takes no more accesses once it has this many bytes. That is several times what a round
 /// brings, once the sample has adapted to the load.
@@ -26,6 +28,7 @@ const FIRST_ZERO_BITS: u8 = 10;
 pub struct KeySample {
     mask: AtomicU64,
     workers: Box<[WorkerSample]>,
+    other_threads: PerThread<WorkerSample>,
 }
 
 /// The accesses on one worker.
@@ -39,11 +42,10 @@ pub struct WorkerSample {
 
 impl KeySample {
     pub(crate) fn new(workers: usize) -> Self {
-        let worker =
-            |_| WorkerSample { list: Mutex::default(), repeats: array::from_fn(|_| 0.into()) };
         Self {
             mask: SampleRate::new(FIRST_ZERO_BITS).mask().into(),
-            workers: (0..workers).map(worker).collect(),
+            workers: (0..workers).map(|_| WorkerSample::default()).collect(),
+            other_threads: PerThread::default(),
         }
     }
 
@@ -57,6 +59,11 @@ impl KeySample {
         &self.workers[worker]
     }
 
+    /// The sample of a thread that is not a worker, in a program that embeds the node.
+    pub(crate) fn of_this_thread(&self) -> &WorkerSample {
+        self.other_threads.own()
+    }
+
     /// The number of keys that each sampled one stands for.
     pub fn one_in(&self) -> u64 {
         self.mask.load(Ordering::Relaxed) + 1
@@ -66,9 +73,16 @@ impl KeySample {
         self.mask.store(rate.mask(), Ordering::Relaxed);
     }
 
-    /// Takes each worker's list of accesses.
+    /// Takes each thread's list of accesses.
     pub fn take(&self) -> Vec<Vec<u8>> {
-        self.workers.iter().map(|worker| mem::take(&mut *worker.list.locked())).collect()
+        let samples = self.workers.iter().chain(self.other_threads.all());
+        samples.map(|sample| mem::take(&mut *sample.list.locked())).collect()
+    }
+}
+
+impl Default for WorkerSample {
+    fn default() -> Self {
+        Self { list: Mutex::default(), repeats: array::from_fn(|_| 0.into()) }
     }
 }
 
@@ -143,4 +157,30 @@ impl WorkerSample {
 fn read(key: HashedKey<'_>, value_len: Option<usize>) -> KeyAccess<'_> {
     let kind = if value_len.is_some() { AccessKind::Hit } else { AccessKind::Miss };
     KeyAccess { value_len: value_len.unwrap_or(0) as u32, ..KeyAccess::new(key.key, kind) }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringcached_protocol::item::Key;
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
+    use super::*;
+
+
+    #[test]
+    fn threads_of_an_embedding_program_do_not_wait_for_each_other() {
+        let sample = KeySample::new(1);
+        let key = HashedKey::new(0, Key::new(b"k").unwrap());
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let _locked = sample.of_this_thread().list.locked();
+            scope.spawn(|| {
+                sample.of_this_thread().add_read(key, None, Timestamp::default());
+                ended.send(()).unwrap();
+            });
+            has_ended.recv_timeout(Duration::from_secs(10)).unwrap();
+        });
+        assert!(!sample.take().concat().is_empty());
+    }
 }

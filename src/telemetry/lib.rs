@@ -20,6 +20,7 @@ mod key_sample;
 mod latency;
 mod log;
 mod namespace_counters;
+mod per_thread;
 mod prefix_loads;
 mod prefixes;
 mod recent;

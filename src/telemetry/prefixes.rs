@@ -1,21 +1,32 @@
 //! Counts requests by the prefix of their keys, for `stats detail`.
 
+use super::per_thread::PerThread;
 use ringcached_sync::Locked;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum key prefixes with statistics of their own. Clients choose the prefixes, so they must be
 /// bounded.
 const PREFIXES_MAX: usize = 4096;
+
+/// A thread only looks into a shard for a prefix that it has not counted yet, so a few are enough.
+const SHARDS: usize = 16;
+
+type CountsByPrefix = BTreeMap<Box<[u8]>, Counts>;
+type PrefixShard = Mutex<BTreeSet<Box<[u8]>>>;
 
 /// Request counts by prefix. While counting is off, it costs each request one load.
 #[derive(Debug)]
 pub struct Prefixes {
     enabled: AtomicBool,
     delimiter: u8,
-    counts: Mutex<BTreeMap<Box<[u8]>, Counts>>,
+    counts: PerThread<Mutex<CountsByPrefix>>,
+    /// The prefixes that are counted. Threads have to agree on them, or some sums would be too low.
+    admitted: Box<[PrefixShard; SHARDS]>,
+    admitted_count: AtomicUsize,
 }
 
 /// The request counts of one prefix.
@@ -35,7 +46,13 @@ impl Prefixes {
     /// Creates empty counts; a key's prefix ends before the first `delimiter`.
     #[must_use]
     pub fn disabled(delimiter: u8) -> Self {
-        Self { enabled: AtomicBool::new(false), delimiter, counts: Mutex::default() }
+        Self {
+            enabled: AtomicBool::new(false),
+            delimiter,
+            counts: PerThread::default(),
+            admitted: Box::default(),
+            admitted_count: AtomicUsize::new(0),
+        }
     }
 
     /// Like [`Self::disabled`], but counts from the start.
@@ -63,7 +80,13 @@ impl Prefixes {
 
     /// Deletes all counts.
     pub fn reset(&self) {
-        self.counts.locked().clear();
+        for shard in self.admitted.iter() {
+            let removed = std::mem::take(&mut *shard.locked());
+            self.admitted_count.fetch_sub(removed.len(), Ordering::Relaxed);
+        }
+        for counts in self.counts.all() {
+            counts.locked().clear();
+        }
     }
 
     /// Applies `count` to the counts of the key's prefix. Does nothing if counting is off, the key
@@ -79,17 +102,43 @@ impl Prefixes {
     fn count_prefix(&self, key: &[u8], count: impl FnOnce(&mut Counts)) {
         let end = key.iter().position(|&byte| byte == self.delimiter);
         let Some(prefix) = end.map(|end| &key[..end]) else { return };
-        let mut counts = self.counts.locked();
+        let mut counts = self.counts.own().locked();
         if let Some(counts) = counts.get_mut(prefix) {
             count(counts);
-        } else if counts.len() < PREFIXES_MAX {
+        } else if self.admit(prefix) {
             count(counts.entry(prefix.into()).or_default());
         }
     }
 
+    fn admit(&self, prefix: &[u8]) -> bool {
+        let mut shard = self.admitted[xxh3_64(prefix) as usize % SHARDS].locked();
+        if shard.contains(prefix) {
+            return true;
+        }
+        let add = |count| (count < PREFIXES_MAX).then_some(count + 1);
+        let has_room =
+            self.admitted_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if has_room {
+            shard.insert(prefix.into());
+        }
+        has_room
+    }
+
+    fn sums(&self) -> CountsByPrefix {
+        let mut sums = CountsByPrefix::new();
+        for (prefix, counts) in self.counts.all().flat_map(|counts| counts.locked().clone()) {
+            let sum = sums.entry(prefix).or_default();
+            sum.gets += counts.gets;
+            sum.hits += counts.hits;
+            sum.sets += counts.sets;
+            sum.deletes += counts.deletes;
+        }
+        sums
+    }
+
     /// Writes a line for each prefix, as `stats detail dump` shows it.
     pub fn dump(&self, out: &mut Vec<u8>) {
-        for (prefix, Counts { gets, hits, sets, deletes }) in self.counts.locked().iter() {
+        for (prefix, Counts { gets, hits, sets, deletes }) in &self.sums() {
             out.extend_from_slice(b"PREFIX ");
             out.extend_from_slice(prefix);
             // Writing to memory does not fail.
@@ -101,9 +150,12 @@ impl Prefixes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::mpsc;
+    use std::thread;
+    use std::time::Duration;
 
     fn shown(prefixes: &Prefixes) -> Vec<(Vec<u8>, u64)> {
-        let all = prefixes.counts.locked();
+        let all = prefixes.sums();
         all.iter().map(|(prefix, counts)| (prefix.to_vec(), counts.gets)).collect()
     }
 
@@ -130,5 +182,24 @@ mod tests {
         assert_eq!(shown(&prefixes).len(), PREFIXES_MAX);
         prefixes.count(b"0:1", |counts| counts.gets += 1);
         assert_eq!(shown(&prefixes)[0], (b"0".to_vec(), 2), "known ones still count");
+    }
+
+    #[test]
+    fn threads_count_the_same_prefixes_without_waiting_for_each_other() {
+        let prefixes = Prefixes::enabled(b':');
+        let count = |key| prefixes.count(format!("{key}:").as_bytes(), |counts| counts.gets += 1);
+        (0..PREFIXES_MAX).for_each(count);
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let _locked = prefixes.counts.own().locked();
+            scope.spawn(|| {
+                count(0);
+                count(PREFIXES_MAX);
+                ended.send(()).unwrap();
+            });
+            has_ended.recv_timeout(Duration::from_secs(10)).unwrap();
+        });
+        assert_eq!(shown(&prefixes).len(), PREFIXES_MAX);
+        assert_eq!(shown(&prefixes)[0], (b"0".to_vec(), 2));
     }
 }

@@ -1,6 +1,7 @@
 //! The slow log: the latest requests of this node's clients that took long.
 
 
+use crossbeam_utils::CachePadded;
 use ringcached_report::SlowRequest;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
@@ -25,7 +26,7 @@ const SLOWER_BY: f64 = 1.5;
 pub struct SlowLog {
     threshold_ns: AtomicU64,
     /// Each worker has its own, because all of them have slow requests when another node is slow.
-    by_worker: Box<[Mutex<SlowRequests>]>,
+    by_worker: Box<[CachePadded<Mutex<SlowRequests>>]>,
 }
 
 /// Slow requests, latest last.
@@ -35,7 +36,7 @@ struct SlowRequests(VecDeque<SlowRequest>);
 impl SlowLog {
     /// Creates an empty log of requests that take at least `threshold_ms`.
     pub(crate) fn new(threshold_ms: u64, workers: usize) -> Self {
-        let by_worker = (0..workers).map(|_| Mutex::default()).collect();
+        let by_worker = (0..workers).map(|_| CachePadded::default()).collect();
         let log = Self { threshold_ns: AtomicU64::new(0), by_worker };
         log.set_threshold(threshold_ms);
         log

@@ -3,6 +3,7 @@
 
 
 use crate::histogram::{BucketCounts, Histogram};
+use crate::observe::per_thread::PerThread;
 use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 /// The waiting times of all batches since the start.
 #[derive(Debug, Default)]
 pub struct WaitTimes {
-    histogram: Histogram<CLASSES>,
+    histograms: PerThread<Histogram<CLASSES>>,
     /// The counts at the start of the previous period and of the current one.
     snapshots: Published<[WaitHistogram; 2]>,
     period: AtomicU64,
@@ -68,11 +69,11 @@ impl WaitTimes {
             let previous = if period == before + 1 { self.snapshots.load()[1] } else { counts };
             self.snapshots.publish([previous, counts]);
         }
-        self.histogram.bucket(class_of(took.as_micros() as u64)).add_from_any_thread(1);
+        self.histograms.own().bucket(class_of(took.as_micros() as u64)).add(1);
     }
 
     pub fn counts(&self) -> WaitHistogram {
-        self.histogram.counts()
+        self.histograms.all().fold(WaitHistogram::default(), |sum, one| sum.and(&one.counts()))
     }
 
     /// The batches of the last active seconds: at least one period, and at most two.
@@ -132,5 +133,16 @@ mod tests {
         wait_times.record(us(100), s(9 * PERIOD_S));
         assert_eq!(wait_times.lately().total(), 1);
         assert_eq!(wait_times.counts().total(), 5);
+    }
+
+    #[test]
+    fn each_thread_records_in_its_own_histogram() {
+        let wait_times = WaitTimes::default();
+        wait_times.record(us(100), s(0));
+        std::thread::scope(|scope| {
+            scope.spawn(|| wait_times.record(us(100), s(0)));
+        });
+        assert_eq!(wait_times.histograms.own().counts().total(), 1);
+        assert_eq!(wait_times.counts().total(), 2);
     }
 }

@@ -1,15 +1,19 @@
 //! The log that clients can follow by `watch`. Each watcher has a bounded buffer: a slow one misses
-//! lines.
+//! lines. Publishing a line takes no lock.
+
 
 use crate::tracked_reads::TrackedReads;
+use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
-use ringcached_sync::Locked;
+use ringcached_sync::{Locked, Published};
 use std::fmt;
 use std::io::Write;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
 use std::task::Waker;
+use super::counters::Counter;
+use super::per_thread::PerThread;
 
 /// Maximum connections that watch the log: memcached's limit.
 const WATCHERS_MAX: usize = 20;
@@ -65,28 +69,37 @@ impl Topics {
 /// All watchers of a node.
 #[derive(Debug, Default)]
 pub struct Watchers {
-    /// The topics of all watchers, readable without the lock.
+    /// The topics of all watchers.
     wanted: AtomicU8,
-    line: AtomicU64,
-    sent: AtomicU64,
-    skipped: AtomicU64,
-    all: Mutex<Vec<Arc<Watcher>>>,
+    /// Padded, because every request reads `wanted`.
+    line: CachePadded<AtomicU64>,
+    counts: PerThread<WatchLineCounts>,
+    all: Published<Vec<Arc<Watcher>>>,
+    /// Held while a watcher joins or leaves, so that `wanted` agrees with `all`.
+    changing: Mutex<()>,
     tracked: TrackedReads,
 }
 
 /// A client that watches some topics.
 pub struct Watcher {
     topics: Topics,
-    waiting: Mutex<UnreadLines>,
+    sender: mpsc::Sender<Arc<[u8]>>,
+    /// Only the watcher's own connection takes this lock.
+    unread: Mutex<mpsc::Receiver<Arc<[u8]>>>,
+    /// The bytes of the unread lines, plus [`ONE_SKIPPED`] for each line that was dropped after them.
+    backlog: AtomicU64,
+    /// Set after a line is sent, and cleared before lines are taken.
+    has_lines: AtomicBool,
     waker: OnceLock<Waker>,
 }
 
-/// The lines that a watcher has not taken yet.
+/// More than all unread lines, so that none fits until the watcher has been told of the gap.
+const ONE_SKIPPED: u64 = 2 * WATCHER_BYTES_MAX as u64;
+
 #[derive(Debug, Default)]
-struct UnreadLines {
-    lines: Vec<u8>,
-    /// Lines dropped since the buffer was full.
-    skipped: u64,
+struct WatchLineCounts {
+    sent: Counter,
+    skipped: Counter,
 }
 
 /// Statistics of all watchers.
@@ -110,6 +123,7 @@ impl Watchers {
 
     /// Whether there are watchers of any topic.
     #[must_use]
+    #[inline]
     pub fn is_watched(&self) -> bool {
         self.wanted.load(Ordering::Relaxed) != 0
     }
@@ -118,23 +132,26 @@ impl Watchers {
     /// not count: their lines are short, and few.
     #[must_use]
     pub fn join(&self, topics: Topics) -> Option<Arc<Watcher>> {
-        let mut watchers = self.all.locked();
+        let _changing = self.changing.locked();
+        let mut watchers = self.all.load().to_vec();
         let of_log = watchers.iter().filter(|watcher| watcher.topics != Topics::CHANGES);
         if topics != Topics::CHANGES && of_log.count() >= WATCHERS_MAX {
             return None;
         }
-        let watcher = Watcher { topics, waiting: Mutex::default(), waker: OnceLock::new() };
-        let watcher = Arc::new(watcher);
+        let watcher = Arc::new(Watcher::new(topics));
         watchers.push(Arc::clone(&watcher));
+        self.all.publish(watchers);
         self.wanted.fetch_or(topics.0, Ordering::Relaxed);
         Some(watcher)
     }
 
     /// Removes a watcher.
     pub fn leave(&self, watcher: &Arc<Watcher>) {
-        let mut watchers = self.all.locked();
+        let _changing = self.changing.locked();
+        let mut watchers = self.all.load().to_vec();
         watchers.retain(|other| !Arc::ptr_eq(other, watcher));
         let wanted = watchers.iter().fold(0, |wanted, watcher| wanted | watcher.topics.0);
+        self.all.publish(watchers);
         self.wanted.store(wanted, Ordering::Relaxed);
     }
 
@@ -146,9 +163,11 @@ impl Watchers {
         let mut line = Vec::new();
         // Writing to memory does not fail.
         let _ = writeln!(line, "ts={seconds}.{millis:03}000 gid={number} {text}");
-        for watcher in self.all.locked().iter().filter(|one| one.topics.0 & topic as u8 != 0) {
-            let count = if watcher.push(&line) { &self.sent } else { &self.skipped };
-            count.fetch_add(1, Ordering::Relaxed);
+        let line = Arc::from(line);
+        let counts = self.counts.own();
+        for watcher in self.all.load().iter().filter(|one| one.topics.0 & topic as u8 != 0) {
+            let count = if watcher.push(&line) { &counts.sent } else { &counts.skipped };
+            count.add(1);
         }
     }
 
@@ -183,26 +202,44 @@ impl Watchers {
     #[must_use]
     pub fn count(&self) -> WatchCount {
         WatchCount {
-            watchers: self.all.locked().len() as u64,
-            sent: self.sent.load(Ordering::Relaxed),
-            skipped: self.skipped.load(Ordering::Relaxed),
+            watchers: self.all.load().len() as u64,
+            sent: self.counts.all().map(|counts| counts.sent.count()).sum(),
+            skipped: self.counts.all().map(|counts| counts.skipped.count()).sum(),
         }
     }
 }
 
 impl Watcher {
-    /// Whether lines wait to be taken. `waker` is woken when there are new ones. Only that of the
+    fn new(topics: Topics) -> Self {
+        let (sender, unread) = mpsc::channel();
+        Self {
+            topics,
+            sender,
+            unread: Mutex::new(unread),
+            backlog: AtomicU64::new(0),
+            has_lines: AtomicBool::new(false),
+            waker: OnceLock::new(),
+        }
+    }
+
+    /// Whether lines may wait to be taken. `waker` is woken when there are new ones. Only that of the
     /// first call has an effect.
     #[must_use]
     pub fn has_lines(&self, waker: &Waker) -> bool {
         self.waker.get_or_init(|| waker.clone());
-        !self.waiting.locked().lines.is_empty()
+        // This is a write, so that a publisher that sets the flag later is sure to see the waker.
+        self.has_lines.fetch_or(false, Ordering::AcqRel)
     }
 
     /// Moves the waiting lines to the end of `out`, followed by the number of dropped ones.
     pub fn take(&self, out: &mut Vec<u8>) {
-        let UnreadLines { mut lines, skipped } = std::mem::take(&mut *self.waiting.locked());
-        out.append(&mut lines);
+        self.has_lines.swap(false, Ordering::AcqRel);
+        let from = out.len();
+        for line in self.unread.locked().try_iter() {
+            out.extend_from_slice(&line);
+        }
+        let taken = (out.len() - from) as u64;
+        let skipped = self.update_backlog(|backlog| backlog % ONE_SKIPPED - taken) / ONE_SKIPPED;
         if skipped > 0 {
             // Writing to memory does not fail.
             let _ = writeln!(out, "skipped={skipped}");
@@ -210,20 +247,29 @@ impl Watcher {
     }
 
     /// Adds a line if there is room. Only the first line wakes the watcher, which then takes all.
-    fn push(&self, line: &[u8]) -> bool {
-        let mut waiting = self.waiting.locked();
-        // After a gap no line is added until the watcher has been told of the gap.
-        if waiting.skipped > 0 || waiting.lines.len() + line.len() > WATCHER_BYTES_MAX {
-            waiting.skipped += 1;
+    fn push(&self, line: &Arc<[u8]>) -> bool {
+        let bytes = line.len() as u64;
+        let fits = |backlog| backlog + bytes <= WATCHER_BYTES_MAX as u64;
+        let add = |backlog| backlog + if fits(backlog) { bytes } else { ONE_SKIPPED };
+        if !fits(self.update_backlog(add)) {
             return false;
         }
-        let first = waiting.lines.is_empty();
-        waiting.lines.extend_from_slice(line);
-        drop(waiting);
-        if let (true, Some(waker)) = (first, self.waker.get()) {
+        // The receiver lives as long as the sender.
+        let _ = self.sender.send(Arc::clone(line));
+        if !self.has_lines.swap(true, Ordering::AcqRel)
+            && let Some(waker) = self.waker.get()
+        {
             waker.wake_by_ref();
         }
         true
+    }
+
+    /// Returns the previous backlog.
+    fn update_backlog(&self, change: impl Fn(u64) -> u64) -> u64 {
+        let change = |backlog| Some(change(backlog));
+        let (Ok(previous) | Err(previous)) =
+            self.backlog.fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
+        previous
     }
 }
 
@@ -235,8 +281,11 @@ impl fmt::Debug for Watcher {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::task::Wake;
+    use std::thread;
+    use std::time::Duration;
+    use super::*;
+
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_500);
 
@@ -292,5 +341,23 @@ mod tests {
         let all: Vec<_> = (0..=WATCHERS_MAX).map(|_| watch.join(Topics::default())).collect();
         assert!(all[WATCHERS_MAX - 1].is_some() && all[WATCHERS_MAX].is_none());
         assert_eq!(Topics::default().with(b"bogus"), None);
+    }
+
+    #[test]
+    fn publishing_waits_for_no_lock() {
+        let watch = Watchers::default();
+        let watcher = watch.join(Topics::CHANGES).unwrap();
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let _locked = (watch.changing.locked(), watcher.unread.locked());
+            scope.spawn(|| {
+                watch.publish(Topic::Changes, NOW, format_args!("a"));
+                ended.send(()).unwrap();
+            });
+            has_ended.recv_timeout(Duration::from_secs(10)).unwrap();
+        });
+        assert!(watcher.has_lines(Waker::noop()));
+        assert_eq!(taken(&watcher), "ts=1.500000 gid=1 a\n");
+        assert!(!watcher.has_lines(Waker::noop()));
     }
 }
