@@ -3,14 +3,15 @@
 
 pub(crate) mod bucket;
 
+
 use bucket::{FillRate, FullAt};
 use ringcached_connections::ClientAddress;
-use ringcached_sync::Locked;
+use ringcached_sync::{Locked, Published};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Maximum clients with a rate limit of their own, including clients that disconnected within the
@@ -21,10 +22,14 @@ const RATED_CLIENTS_MAX: usize = 1 << 16;
 /// this time.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
+/// Only the first request of a connection looks up its client, so a few shards are enough. The number
+/// is prime, because addresses are often handed out in steps of a power of two.
+const SHARDS: usize = 17;
+
 /// The limits of a node, and how much of them its clients have used.
 #[derive(Debug, Default)]
 pub struct RateLimits {
-    limits: Mutex<Limits>,
+    limits: Published<Limits>,
     /// How often the limits were changed. It may wrap.
     version: AtomicU16,
 }
@@ -45,7 +50,8 @@ pub struct RequestsPerS {
     pub node: Option<NonZeroU32>,
 }
 
-/// A token bucket that several threads share.
+/// A token bucket that several threads share. An exact limit needs one word for all of them, but
+/// a bucket is not written by the requests that it refuses.
 #[derive(Debug)]
 pub struct Bucket {
     rate: FillRate,
@@ -64,10 +70,12 @@ pub(crate) enum LimitedClient {
 
 #[derive(Debug, Default)]
 struct ClientBuckets {
-    known: BTreeMap<LimitedClient, Arc<Bucket>>,
+    shards: [Mutex<BTreeMap<LimitedClient, Arc<Bucket>>>; SHARDS],
+    /// The clients in all shards.
+    count: AtomicUsize,
     /// The shared bucket of all clients beyond [`RATED_CLIENTS_MAX`].
-    rest: Option<Arc<Bucket>>,
-    next_sweep: Duration,
+    rest: OnceLock<Arc<Bucket>>,
+    next_sweep_ns: AtomicU64,
 }
 
 /// The limits that the requests of one connection count against.
@@ -91,13 +99,13 @@ impl RateLimits {
     /// Sets the limits. Connections have to ask for their allowance again.
     pub fn set(&self, requests_per_s: RequestsPerS) {
         let node = requests_per_s.node.map(|requests| Arc::new(Bucket::per_s(requests)));
-        *self.limits.locked() = Limits { requests_per_s, node, clients: ClientBuckets::default() };
+        self.limits.publish(Limits { requests_per_s, node, clients: ClientBuckets::default() });
         self.version.fetch_add(1, Ordering::Release);
     }
 
     /// The present limits.
     pub fn requests_per_s(&self) -> RequestsPerS {
-        self.limits.locked().requests_per_s
+        self.limits.load().requests_per_s
     }
 
     /// A number that changes whenever the limits do. It begins with zero if there are none.
@@ -108,7 +116,7 @@ impl RateLimits {
 
     /// The limits of a connection. All connections of one client share them.
     pub fn allowance(&self, peer: &ClientAddress, now: Duration) -> Allowance {
-        let mut limits = self.limits.locked();
+        let limits = self.limits.load();
         let rate = limits.requests_per_s.client.map(FillRate::per_s);
         let client = rate.map(|rate| limits.clients.bucket(LimitedClient::of(peer), rate, now));
         Allowance { client, user: None, node: limits.node.clone() }
@@ -175,25 +183,48 @@ impl LimitedClient {
             IpAddr::V6(address) => Self::V6((address.to_bits() >> 64) as u64),
         }
     }
+
+    fn shard(self) -> usize {
+        match self {
+            Self::Unix => 0,
+            Self::V4(bits) => bits as usize % SHARDS,
+            Self::V6(bits) => bits as usize % SHARDS,
+        }
+    }
 }
 
 impl ClientBuckets {
-    fn bucket(&mut self, client: LimitedClient, rate: FillRate, now: Duration) -> Arc<Bucket> {
-        if let Some(bucket) = self.known.get(&client) {
-            return Arc::clone(bucket);
+    fn bucket(&self, client: LimitedClient, rate: FillRate, now: Duration) -> Arc<Bucket> {
+        let own = self.own_bucket(client, rate).or_else(|| {
+            self.sweep_if_due(nanos(now));
+            self.own_bucket(client, rate)
+        });
+        own.unwrap_or_else(|| Arc::clone(self.rest.get_or_init(|| Arc::new(Bucket::new(rate)))))
+    }
+
+    /// None if the client is new, and there are too many already.
+    fn own_bucket(&self, client: LimitedClient, rate: FillRate) -> Option<Arc<Bucket>> {
+        let mut shard = self.shards[client.shard()].locked();
+        if !shard.contains_key(&client) {
+            let add = |count| (count < RATED_CLIENTS_MAX).then_some(count + 1);
+            self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         }
-        if self.known.len() >= RATED_CLIENTS_MAX && now >= self.next_sweep {
-            self.next_sweep = now + SWEEP_PAUSE;
-            let now_ns = nanos(now);
+        Some(Arc::clone(shard.entry(client).or_insert_with(|| Arc::new(Bucket::new(rate)))))
+    }
+
+    fn sweep_if_due(&self, now_ns: u64) {
+        let postpone = |due_ns| (now_ns >= due_ns).then_some(now_ns + nanos(SWEEP_PAUSE));
+        if self.next_sweep_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_err()
+        {
+            return;
+        }
+        for shard in &self.shards {
+            let mut shard = shard.locked();
+            let before = shard.len();
             // A full bucket equals a new one.
-            self.known.retain(|_, bucket| Arc::strong_count(bucket) > 1 || !bucket.is_full(now_ns));
+            shard.retain(|_, bucket| Arc::strong_count(bucket) > 1 || !bucket.is_full(now_ns));
+            self.count.fetch_sub(before - shard.len(), Ordering::Relaxed);
         }
-        let bucket = || Arc::new(Bucket::new(rate));
-        let bucket = match self.known.len() {
-            RATED_CLIENTS_MAX.. => self.rest.get_or_insert_with(bucket),
-            _ => self.known.entry(client).or_insert_with(bucket),
-        };
-        Arc::clone(bucket)
     }
 }
 
@@ -203,8 +234,11 @@ fn nanos(since_start: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::net::{Ipv4Addr, SocketAddr};
+    use std::sync::mpsc;
+    use std::thread;
+    use super::*;
+
 
     fn rates(node: u32, client: u32) -> RateLimits {
         let [node, client] = [node, client].map(NonZeroU32::new);
@@ -277,7 +311,9 @@ mod tests {
             let address = IpAddr::V4(Ipv4Addr::from_bits(number));
             rates.allowance(&ClientAddress::from(SocketAddr::new(address, 7)), at(ms))
         };
-        let known = || rates.limits.locked().clients.known.len();
+        let known = || -> usize {
+            rates.limits.load().clients.shards.iter().map(|shard| shard.locked().len()).sum()
+        };
         let stays = of(1, 0);
         for number in 0..RATED_CLIENTS_MAX as u32 {
             assert!(of(number, 0).admits(1, at(0)));
@@ -291,5 +327,21 @@ mod tests {
         assert!(of(2 << 30, 1500).admits(1, at(1500)));
         assert_eq!(known(), 2);
         assert!(Arc::ptr_eq(stays.client.as_ref().unwrap(), of(1, 1500).client.as_ref().unwrap()));
+    }
+
+    #[test]
+    fn a_new_connection_does_not_wait_for_that_of_another_client() {
+        let rates = rates(10, 10);
+        let limits = rates.limits.load();
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let _locked =
+                limits.clients.shards[LimitedClient::of(&peer("10.0.0.1")).shard()].locked();
+            scope.spawn(|| {
+                assert!(rates.allowance(&peer("10.0.0.2"), at(0)).admits(1, at(0)));
+                ended.send(()).unwrap();
+            });
+            has_ended.recv_timeout(Duration::from_secs(10)).unwrap();
+        });
     }
 }

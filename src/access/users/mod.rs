@@ -10,10 +10,11 @@ use crate::rate_limit::{Bucket, LimitedClient};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ringcached_connections::ClientAddress;
+use ringcached_sync::Published;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use subtle::{Choice, ConstantTimeEq};
@@ -44,7 +45,7 @@ pub struct User {
 pub struct Users(Arc<SharedUsers>);
 
 struct SharedUsers {
-    list: RwLock<Arc<[Arc<ActiveUser>]>>,
+    list: Published<Vec<Arc<ActiveUser>>>,
     /// How often the list was replaced.
     version: AtomicU64,
     /// Authenticates the passwords that were checked.
@@ -96,7 +97,7 @@ impl Users {
     pub fn new(users: impl IntoIterator<Item = User>) -> Self {
         let key = new_key();
         Self(Arc::new(SharedUsers {
-            list: RwLock::new(active(users, &key)),
+            list: Published::new(active(users, &key)),
             version: AtomicU64::new(0),
             key,
             queue: CheckQueue::default(),
@@ -107,20 +108,20 @@ impl Users {
     /// gone, or has another password, have to log in again.
     pub fn replace(&self, users: impl IntoIterator<Item = User>) {
         let users = active(users, &self.0.key);
-        *self.0.list.write().unwrap_or_else(PoisonError::into_inner) = users;
+        self.0.list.publish(users);
         self.0.version.fetch_add(1, Ordering::Release);
     }
 
     /// The number of users.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.list().len()
+        self.0.list.load().len()
     }
 
     /// A user that clients can only log in as by a certificate, if there is one.
     #[must_use]
     pub fn needs_certificate(&self) -> Option<String> {
-        let list = self.list();
+        let list = self.0.list.load();
         let found = list.iter().find(|active| active.user.password.is_none() && !active.is_default);
         found.map(|active| String::from_utf8_lossy(&active.user.name).into_owned())
     }
@@ -131,14 +132,10 @@ impl Users {
         self.0.version.load(Ordering::Acquire)
     }
 
-    fn list(&self) -> Arc<[Arc<ActiveUser>]> {
-        Arc::clone(&self.0.list.read().unwrap_or_else(PoisonError::into_inner))
-    }
-
     /// Logs in by name and password. Only the first login of a user with a hashed password has to
     /// wait for its check, and failed ones.
     pub fn log_in(&self, name: &[u8], password: &[u8], from: &ClientAddress) -> LoginResult {
-        let list = self.list();
+        let list = self.0.list.load();
         let named = list.iter().find(|active| active.has_hash() && *active.user.name == *name);
         let known = named.filter(|active| active.is_checked(password));
         if let Some(user) = known.or_else(|| find_plain(&list, name, password)) {
@@ -165,13 +162,19 @@ impl Users {
         let is_same = |active: &&Arc<ActiveUser>| {
             active.user.name == old.user.name && active.user.password == old.user.password
         };
-        self.list().iter().find(is_same).filter(|active| active.user.password.is_some()).cloned()
+        self.0
+            .list
+            .load()
+            .iter()
+            .find(is_same)
+            .filter(|active| active.user.password.is_some())
+            .cloned()
     }
 
     /// The user of a client that shows a certificate with these names, and else the default user, if
     /// there is one.
     pub fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
-        let list = self.list();
+        let list = self.0.list.load();
         let find = |name: &str| {
             let is_match = |active: &&Arc<ActiveUser>| {
                 *active.user.name == *name.as_bytes() && active.user.password.is_none()
@@ -187,7 +190,7 @@ fn new_key() -> hmac::Key {
     key.expect("the system has random numbers")
 }
 
-fn active(users: impl IntoIterator<Item = User>, key: &hmac::Key) -> Arc<[Arc<ActiveUser>]> {
+fn active(users: impl IntoIterator<Item = User>, key: &hmac::Key) -> Vec<Arc<ActiveUser>> {
     let active = |user: User| {
         let bucket = user.rate_limit.map(|requests| Arc::new(Bucket::per_s(requests)));
         let is_default = *user.name == *DEFAULT_USER.as_bytes() && user.password.is_none();
