@@ -1,6 +1,6 @@
 //! The configuration of a store.
 
-/// The configuration of a [`Store`](super::Store).
+/// The configuration of a [`Store`](crate::Store).
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// Bytes that the store may use, with all overhead.

@@ -1,6 +1,6 @@
 //! The index: maps the hash of a key to the place of its item in a segment.
 
-use super::arena::Place;
+use crate::log::arena::Place;
 use dashmap::DashMap;
 use dashmap::mapref::one::{Ref, RefMut};
 use prefetch_index::prefetch_index;
@@ -13,11 +13,11 @@ use std::hash::{BuildHasher, Hash, Hasher};
 /// doubles. Shards double one after another (see [`Scatter`]), so the average holds at any time.
 /// Constant inserts and removals raise the cost to 25 bytes (see [`rebuilt_buckets`]), which is why
 /// the tables are also measured.
-pub(super) const BYTES_PER_ITEM: usize = 20;
+pub(crate) const BYTES_PER_ITEM: usize = 20;
 
 /// Bytes reserved for an entry. They include the cost of constant inserts and removals, and memory
 /// that the allocator keeps after tables have doubled.
-pub(super) const ENTRY_BYTES: usize = 30;
+pub(crate) const ENTRY_BYTES: usize = 30;
 
 /// Items that a shard is made for. Doubling a shard of this size blocks its readers for about a
 /// tenth of a millisecond.
@@ -29,7 +29,7 @@ const ITEM_BYTES_TYPICAL: u64 = 150;
 
 /// The index. Its keys and places are byte arrays, so that an entry takes 11 bytes instead of 16.
 #[derive(Debug)]
-pub(super) struct Index(DashMap<IndexKey, [u8; 5], Scatter>);
+pub(crate) struct Index(DashMap<IndexKey, [u8; 5], Scatter>);
 
 /// The low 48 bits of a hash, as bytes. Two keys with the same 48 bits replace each other: with a
 /// hundred million items one write in three million does so.
@@ -54,48 +54,48 @@ impl Hash for IndexKey {
 }
 
 /// The place of an item. The item cannot move while this guard is held.
-pub(super) struct PlaceGuard<'a>(Ref<'a, IndexKey, [u8; 5]>);
+pub(crate) struct PlaceGuard<'a>(Ref<'a, IndexKey, [u8; 5]>);
 
 impl PlaceGuard<'_> {
     #[inline]
-    pub(super) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> Place {
         Place::from_bytes(*self.0.value())
     }
 }
 
 /// The write lock of an item's index shard. No other thread reads records of this shard while the
 /// guard is held.
-pub(super) struct ExclusiveGuard<'a>(
+pub(crate) struct ExclusiveGuard<'a>(
     #[expect(dead_code, reason = "it is held and not read")] RefMut<'a, IndexKey, [u8; 5]>,
 );
 
 impl Index {
     /// An index for a store with this many bytes of memory.
-    pub(super) fn new(memory: u64) -> Self {
+    pub(crate) fn new(memory: u64) -> Self {
         let items = memory / ITEM_BYTES_TYPICAL;
         let shards = (items / ITEMS_PER_SHARD).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
         Self(DashMap::with_hasher_and_shard_amount(Scatter, shards as usize))
     }
 
     #[inline]
-    pub(super) fn hold(&self, hash: KeyHash) -> Option<PlaceGuard<'_>> {
+    pub(crate) fn hold(&self, hash: KeyHash) -> Option<PlaceGuard<'_>> {
         self.0.get(&hash.into()).map(PlaceGuard)
     }
 
     /// Blocks all readers of the shard that contains `hash`. Returns none if the hash has no entry.
     #[inline]
-    pub(super) fn hold_alone(&self, hash: KeyHash) -> Option<ExclusiveGuard<'_>> {
+    pub(crate) fn hold_alone(&self, hash: KeyHash) -> Option<ExclusiveGuard<'_>> {
         self.0.get_mut(&hash.into()).map(ExclusiveGuard)
     }
 
     #[inline]
-    pub(super) fn place(&self, hash: KeyHash) -> Option<Place> {
+    pub(crate) fn place(&self, hash: KeyHash) -> Option<Place> {
         self.hold(hash).map(|guard| guard.place())
     }
 
     /// Starts to load the control byte and the entry at which the search for a hash begins.
     #[inline]
-    pub(super) fn prefetch(&self, hash: KeyHash) {
+    pub(crate) fn prefetch(&self, hash: KeyHash) {
         self.first_addresses(hash).into_iter().for_each(prefetch_address);
     }
 
@@ -110,11 +110,11 @@ impl Index {
     }
 
     /// Maps a hash to a place, and returns its previous place.
-    pub(super) fn put(&self, hash: KeyHash, place: Place) -> Option<Place> {
+    pub(crate) fn put(&self, hash: KeyHash, place: Place) -> Option<Place> {
         self.0.insert(hash.into(), place.to_bytes()).map(Place::from_bytes)
     }
 
-    pub(super) fn remove(&self, hash: KeyHash) {
+    pub(crate) fn remove(&self, hash: KeyHash) {
         self.0.remove(&hash.into());
     }
 
@@ -122,7 +122,7 @@ impl Index {
     /// them. Each comes with its position, and with as much of its hash as finds it again.
     ///
     /// A position consists of the bits that choose the shard, so it is the same in an index of any size.
-    pub(super) fn page(&self, from: u32, entries_max: usize) -> (Vec<(u32, KeyHash)>, Option<u32>) {
+    pub(crate) fn page(&self, from: u32, entries_max: usize) -> (Vec<(u32, KeyHash)>, Option<u32>) {
         let shards = self.0.shards();
         let shard_width = (1 << u32::BITS) / shards.len() as u64;
         let shard = u64::from(from) / shard_width;
@@ -142,7 +142,7 @@ impl Index {
     }
 
     /// Bytes that the tables take now, and the number of their entries.
-    pub(super) fn weigh(&self) -> (usize, usize) {
+    pub(crate) fn weigh(&self) -> (usize, usize) {
         // Each bucket has a control byte, and each table has 16 more.
         let entry = size_of::<(IndexKey, [u8; 5])>() + 1;
         let table = |places: usize| if places > 1 { places * entry + 16 } else { 0 };
@@ -155,7 +155,7 @@ impl Index {
     /// Checks `tables` tables, starting at `from`, and rebuilds those that need it (see
     /// [`rebuilt_buckets`]). Returns the table to continue at. Readers of a table wait while it is
     /// rebuilt, as they do when it doubles.
-    pub(super) fn rebuild_tables(&self, from: usize, tables: usize) -> usize {
+    pub(crate) fn rebuild_tables(&self, from: usize, tables: usize) -> usize {
         let shards = self.0.shards();
         let mut rebuilt = 0;
         for (at, shard) in shards.iter().enumerate().skip(from).take(tables) {

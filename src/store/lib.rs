@@ -5,70 +5,41 @@
 //! the item cannot move, and the lock of the segment. A write first takes the lock of the key's
 //! stripe, so only one thread at a time changes a key. No lock is held across a blocking call.
 
-mod arena;
-mod compaction;
-mod compose;
 mod config;
-mod crawl;
-mod digest;
-mod eviction_order;
-mod eviction_scan;
-mod evictions;
-mod figures;
-mod fingerprints;
-mod forgotten;
-mod found;
-mod ghost;
-mod group;
+mod eviction;
 mod index;
-mod key_pages;
-mod large_values;
-mod largest;
-mod list;
 mod log;
-mod memory;
-mod merge;
-mod misses;
 mod namespaces;
-mod overwrite;
-mod pages;
-mod pool;
-mod prefix_floors;
-mod purge;
-mod queue;
-mod queue_id;
-mod recent_reads;
-mod reclaim;
-mod record;
-mod retention;
-mod retired;
+mod replica;
 mod shared;
 mod state;
+mod stats;
 mod stripe;
 #[cfg(test)]
 mod tests;
-mod trim;
+mod values;
+mod versions;
 mod walk;
 
 pub use config::StoreConfig;
-pub use evictions::Evicted;
-pub use figures::{Crawled, MissCounts, NamespaceStats, StoreStats};
-pub use forgotten::Forgotten;
-pub use found::StoredItem;
-pub use large_values::SharedValue;
-pub use merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
-pub use prefix_floors::PREFIX_FLOORS_MAX;
-pub use purge::Purged;
-pub use recent_reads::RECENT_READS_MAX;
-pub use record::INLINE_VALUE_BYTES_MAX;
-pub use retired::DropReason;
+pub use log::record::INLINE_VALUE_BYTES_MAX;
+pub use replica::forgotten::Forgotten;
+pub use replica::merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
+pub use replica::purge::Purged;
+pub use replica::recent_reads::RECENT_READS_MAX;
+pub use replica::retired::DropReason;
 pub use state::{Store, WalkPosition, lock_wait};
+pub use stats::evictions::Evicted;
+pub use stats::{Crawled, MissCounts, NamespaceStats, StoreStats};
+pub use values::found::StoredItem;
+pub use values::large::SharedValue;
+pub use versions::prefix_floors::PREFIX_FLOORS_MAX;
 pub use walk::FullWalk;
 
-use arena::Place;
-use reclaim::EvictionDebt;
-use record::{KeyRoom, Record};
-use retention::Retention;
+use eviction::reclaim::EvictionDebt;
+use log::arena::Place;
+use log::record::{KeyRoom, Record};
+use namespaces::retention::Retention;
 use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::{
     FLUSH_AHEAD_MS, HashedKey, Key, Op, Outcome, ReplicatedItem, Timestamp, Version,

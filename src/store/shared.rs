@@ -1,22 +1,22 @@
 //! State that all stripes of a store share.
 
-use super::arena::{Arena, Place};
-use super::config::StoreConfig;
-use super::digest::Digests;
-use super::evictions::Evictions;
-use super::forgotten::Forgotten;
-use super::found::StoredItem;
-use super::group::NamespaceUsage;
-use super::index::{ENTRY_BYTES, Index};
-use super::large_values::LargeValues;
-use super::memory::Memory;
-use super::merge::IN_FLIGHT_MS;
-use super::misses::MissTracker;
-use super::pool::Pool;
-use super::prefix_floors::PrefixFloors;
-use super::recent_reads::ReadLog;
-use super::record::{KeyRoom, Record};
-use super::retired::{Retired, RetiredBy};
+use crate::config::StoreConfig;
+use crate::eviction::memory::Memory;
+use crate::index::{ENTRY_BYTES, Index};
+use crate::log::arena::{Arena, Place};
+use crate::log::group::NamespaceUsage;
+use crate::log::record::{KeyRoom, Record};
+use crate::replica::digest::Digests;
+use crate::replica::forgotten::Forgotten;
+use crate::replica::merge::IN_FLIGHT_MS;
+use crate::replica::recent_reads::ReadLog;
+use crate::replica::retired::{Retired, RetiredBy};
+use crate::stats::evictions::Evictions;
+use crate::stats::misses::MissTracker;
+use crate::values::found::StoredItem;
+use crate::values::large::LargeValues;
+use crate::values::pool::Pool;
+use crate::versions::prefix_floors::PrefixFloors;
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
@@ -25,28 +25,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug)]
-pub(super) struct StoreShared {
+pub(crate) struct StoreShared {
     /// Whether items may be evicted to make room.
-    pub(super) evicts: bool,
-    pub(super) memory: Memory,
-    pub(super) usage: NamespaceUsage,
-    pub(super) index: Index,
-    pub(super) arena: Arena,
-    pub(super) large_values: LargeValues,
-    pub(super) pool: Arc<Pool>,
-    pub(super) digests: Digests,
-    pub(super) forgotten: Forgotten,
-    pub(super) retired: Retired,
-    pub(super) prefix_floors: PrefixFloors,
-    pub(super) evictions: Evictions,
-    pub(super) recent_reads: ReadLog,
+    pub(crate) evicts: bool,
+    pub(crate) memory: Memory,
+    pub(crate) usage: NamespaceUsage,
+    pub(crate) index: Index,
+    pub(crate) arena: Arena,
+    pub(crate) large_values: LargeValues,
+    pub(crate) pool: Arc<Pool>,
+    pub(crate) digests: Digests,
+    pub(crate) forgotten: Forgotten,
+    pub(crate) retired: Retired,
+    pub(crate) prefix_floors: PrefixFloors,
+    pub(crate) evictions: Evictions,
+    pub(crate) recent_reads: ReadLog,
     /// Those of the recent reads that were served from outside the store.
-    pub(super) reported_reads: ReadLog,
-    pub(super) misses: MissTracker,
+    pub(crate) reported_reads: ReadLog,
+    pub(crate) misses: MissTracker,
     /// The cluster's hash seed, needed to hash the keys of records that move.
-    pub(super) seed: u64,
+    pub(crate) seed: u64,
     /// Access times are relative to this second.
-    pub(super) epoch_s: u32,
+    pub(crate) epoch_s: u32,
     /// The lowest version count that was granted to no stripe's clock yet.
     free_count: AtomicU64,
     /// Milliseconds by which the time of versions is ahead of this node's clock.
@@ -62,7 +62,7 @@ pub(super) struct StoreShared {
 }
 
 impl StoreShared {
-    pub(super) fn new(config: &StoreConfig, stripes: u32, now: Timestamp) -> Self {
+    pub(crate) fn new(config: &StoreConfig, stripes: u32, now: Timestamp) -> Self {
         let StoreConfig { memory, slot_bits, seed, evicts, .. } = *config;
         let pool = Arc::<Pool>::default();
         let misses = MissTracker::new(memory);
@@ -94,20 +94,20 @@ impl StoreShared {
     }
 
     /// Hashes the key of a record: records do not store the hash.
-    pub(super) fn hash(&self, record: Record<'_>) -> KeyHash {
+    pub(crate) fn hash(&self, record: Record<'_>) -> KeyHash {
         KeyHash::new(self.seed, record.key(&mut KeyRoom::new()).bytes())
     }
 
     /// The item or tombstone of a record.
     #[inline]
-    pub(super) fn stored_item<'a>(&self, record: Record<'a>) -> StoredItem<'a> {
+    pub(crate) fn stored_item<'a>(&self, record: Record<'a>) -> StoredItem<'a> {
         let large_value = record.large_value().and_then(|number| self.large_values.value(number));
         StoredItem { epoch_s: self.epoch_s, record, large_value }
     }
 
     /// The version of the item or tombstone of a key, and whether it is a tombstone. Without either
     /// the version is zero.
-    pub(super) fn version_of(&self, key: HashedKey<'_>) -> (Version, bool) {
+    pub(crate) fn version_of(&self, key: HashedKey<'_>) -> (Version, bool) {
         let place = self.index.place(key.hash);
         let found = place.and_then(|place| Some((self.arena.segment(place.segment)?, place)));
         let Some((segment, place)) = found else { return (Version::ZERO, false) };
@@ -120,13 +120,13 @@ impl StoreShared {
     }
 
     #[inline]
-    pub(super) fn second(&self, now: Timestamp) -> u32 {
+    pub(crate) fn second(&self, now: Timestamp) -> u32 {
         now.unix_s().saturating_sub(self.epoch_s)
     }
 
     /// Counts a read of a record.
     #[inline]
-    pub(super) fn note_read(&self, record: Record<'_>, hash: KeyHash, now: Timestamp) {
+    pub(crate) fn note_read(&self, record: Record<'_>, hash: KeyHash, now: Timestamp) {
         if record.note_read(self.second(now)) {
             self.recent_reads.add(hash);
         }
@@ -134,22 +134,22 @@ impl StoreShared {
 
     /// Counts a read that found nothing. It stays a function of its own, so that hits have less code.
     #[inline(never)]
-    pub(super) fn note_miss(&self, hash: KeyHash, now: Timestamp) {
+    pub(crate) fn note_miss(&self, hash: KeyHash, now: Timestamp) {
         self.misses.note_miss(hash, self.digests.slot(hash), now);
     }
 
-    pub(super) fn keep_tombstones(&self) {
+    pub(crate) fn keep_tombstones(&self) {
         self.tombstones.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn keeps_tombstones(&self) -> bool {
+    pub(crate) fn keeps_tombstones(&self) -> bool {
         self.tombstones.load(Ordering::Relaxed)
     }
 
     /// The time used for the versions of writes: see
-    /// [`Store::version_time`](super::Store::version_time).
+    /// [`Store::version_time`](crate::Store::version_time).
     #[inline]
-    pub(super) fn version_time(&self, now: Timestamp) -> Timestamp {
+    pub(crate) fn version_time(&self, now: Timestamp) -> Timestamp {
         now.after_ms(self.lead_ms.load(Ordering::Relaxed))
     }
 
@@ -158,7 +158,7 @@ impl StoreShared {
     /// Both times are cut to whole milliseconds, so a node may seem one millisecond ahead when it
     /// is not. Without the tolerance of one millisecond, two nodes would drive each other's time
     /// forward without end.
-    pub(super) fn observe_peer_time(&self, time: Timestamp, now: Timestamp) {
+    pub(crate) fn observe_peer_time(&self, time: Timestamp, now: Timestamp) {
         let lead_ms = time.unix_ms().saturating_sub(now.unix_ms() + 1);
         self.lead_ms.fetch_max(lead_ms, Ordering::Relaxed);
     }
@@ -166,7 +166,7 @@ impl StoreShared {
     /// Learns the time from a version that another node assigned. A short lead is ignored, because
     /// versions run ahead of the time after a flush.
     #[inline]
-    pub(super) fn observe_version(&self, version: Version, now: Timestamp) {
+    pub(crate) fn observe_version(&self, version: Version, now: Timestamp) {
         let time_ms = version.unix_ms().saturating_sub(VERSION_AHEAD_MS);
         if time_ms > self.version_time(now).unix_ms() {
             self.observe_peer_time(Timestamp::from_unix_ms(time_ms), now);
@@ -174,24 +174,24 @@ impl StoreShared {
     }
 
     #[inline]
-    pub(super) fn is_version_flushed(&self, key: Key<'_>, version: Version) -> bool {
+    pub(crate) fn is_version_flushed(&self, key: Key<'_>, version: Version) -> bool {
         version <= self.floor()
             || version <= self.prefix_floors.highest() && version <= self.floor_of(key.bytes())
     }
 
-    pub(super) fn is_flushed(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_flushed(&self, record: Record<'_>) -> bool {
         self.is_version_flushed(record.key(&mut KeyRoom::new()), record.version())
     }
 
     /// The version up to which all keys that begin with these bytes are flushed.
-    pub(super) fn floor_of(&self, key: &[u8]) -> Version {
+    pub(crate) fn floor_of(&self, key: &[u8]) -> Version {
         self.floor().max(self.prefix_floors.of(key))
     }
 
     /// Why a value from another cache may not be stored under a key, if it may not:
     /// see [`StoreMode::Import`](ringcached_protocol::item::StoreMode::Import).
     #[cold]
-    pub(super) fn import_refusal(&self, key: HashedKey<'_>, since: Version) -> Option<Outcome> {
+    pub(crate) fn import_refusal(&self, key: HashedKey<'_>, since: Version) -> Option<Outcome> {
         let floor = self.floor_of(key.bytes());
         if self.version_of(key).0 > floor {
             return Some(Outcome::NotStored);
@@ -202,26 +202,26 @@ impl StoreShared {
 
     /// Whether the record only waits for a purge.
     #[inline]
-    pub(super) fn is_retired(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_retired(&self, record: Record<'_>) -> bool {
         self.retired.may_cover(record.version()) && self.retired_by(record).is_some()
     }
 
     #[cold]
     #[inline(never)]
-    pub(super) fn retired_by(&self, record: Record<'_>) -> Option<RetiredBy> {
+    pub(crate) fn retired_by(&self, record: Record<'_>) -> Option<RetiredBy> {
         let mut room = KeyRoom::new();
         let key = HashedKey { key: record.key(&mut room), hash: self.hash(record) };
         self.retired.cause(self.digests.slot(key.hash), key, record.version())
     }
 
-    pub(super) fn is_hidden(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_hidden(&self, record: Record<'_>) -> bool {
         self.retired.may_cover(record.version())
             && self.retired.hides(self.digests.slot(self.hash(record)), record.version())
     }
 
     /// Whether the record was flushed or retired.
     #[inline]
-    pub(super) fn is_dropped(&self, record: Record<'_>) -> bool {
+    pub(crate) fn is_dropped(&self, record: Record<'_>) -> bool {
         self.may_be_dropped(record.version()) && self.is_flushed_or_retired(record)
     }
 
@@ -248,21 +248,21 @@ impl StoreShared {
 
     /// Whether the item has expired, or was flushed, retired or hidden.
     #[inline]
-    pub(super) fn is_expired(&self, record: Record<'_>, now: Timestamp) -> bool {
+    pub(crate) fn is_expired(&self, record: Record<'_>, now: Timestamp) -> bool {
         record.expiry().has_passed(now)
             || self.may_be_dropped(record.version()) && self.is_hidden_or_dropped(record)
     }
 
     /// Whether no reader is ever going to see the item again.
     #[inline]
-    pub(super) fn is_garbage(&self, record: Record<'_>, now: Timestamp) -> bool {
+    pub(crate) fn is_garbage(&self, record: Record<'_>, now: Timestamp) -> bool {
         record.expiry().has_passed(now) || self.is_dropped(record)
     }
 
     /// Whether a record has expired and is of no more use. In a cluster, an item that expires soon
     /// after its write stays for a while, as a tombstone would: an older copy may still be in flight.
     #[inline]
-    pub(super) fn is_removable(&self, record: Record<'_>, now: Timestamp) -> bool {
+    pub(crate) fn is_removable(&self, record: Record<'_>, now: Timestamp) -> bool {
         let is_young = || {
             // A touch that shortens a life writes a new record, but with a version as old as the last.
             let meta = record.meta(self.epoch_s);
@@ -277,7 +277,7 @@ impl StoreShared {
 
     /// Notes that a record is about to go without a trace.
     #[inline]
-    pub(super) fn forget(&self, hash: KeyHash, record: Record<'_>) {
+    pub(crate) fn forget(&self, hash: KeyHash, record: Record<'_>) {
         // The flush floor already keeps out every copy that is as old as a flushed record, and
         // the owners of a retired one still have it.
         if !self.is_dropped(record) {
@@ -287,7 +287,7 @@ impl StoreShared {
 
     /// The hash of a record whose index entry was just taken over by a write of `hash`. If it belongs
     /// to another key with the same index hash, that key is forgotten.
-    pub(super) fn hash_of_replaced(&self, place: Place, hash: KeyHash) -> Option<KeyHash> {
+    pub(crate) fn hash_of_replaced(&self, place: Place, hash: KeyHash) -> Option<KeyHash> {
         let segment = self.arena.segment(place.segment)?;
         let record = Record::at(&segment, place.word);
         let replaced = self.hash(record);
@@ -299,14 +299,14 @@ impl StoreShared {
 
     /// Measures the index and returns its bytes. The stripes claim an average for each entry; the
     /// excess is accounted for here.
-    pub(super) fn weigh_index(&self) -> usize {
+    pub(crate) fn weigh_index(&self) -> usize {
         let (bytes, entries) = self.index.weigh();
         self.memory.note_index_surplus(bytes.saturating_sub(entries * ENTRY_BYTES));
         bytes
     }
 
     /// Grants a stripe's clock its next version counts. The first is at least `least`.
-    pub(super) fn grant_counts(&self, least: u64) -> u64 {
+    pub(crate) fn grant_counts(&self, least: u64) -> u64 {
         let more = |free: u64| Some(free.max(least) + COUNTS_GRANTED);
         let before = self.free_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
         // The closure always returns a value, so the update never fails.
@@ -314,26 +314,26 @@ impl StoreShared {
     }
 
     #[inline]
-    pub(super) fn floor(&self) -> Version {
+    pub(crate) fn floor(&self) -> Version {
         Version(self.floor.load(Ordering::Acquire))
     }
 
-    pub(super) fn raise_floor(&self, floor: Version) {
+    pub(crate) fn raise_floor(&self, floor: Version) {
         self.floor.fetch_max(floor.0, Ordering::AcqRel);
         self.flushes.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Counts a move of an item. The caller holds the stripe's lock.
-    pub(super) fn count_moved(&self) {
+    pub(crate) fn count_moved(&self) {
         self.moved.fetch_add(1, Ordering::Release);
     }
 
     /// Number of times that an item moved to another place.
-    pub(super) fn moved(&self) -> u64 {
+    pub(crate) fn moved(&self) -> u64 {
         self.moved.load(Ordering::Acquire)
     }
 
-    pub(super) fn flushes(&self) -> u64 {
+    pub(crate) fn flushes(&self) -> u64 {
         self.flushes.load(Ordering::Acquire) + self.prefix_floors.count()
     }
 }

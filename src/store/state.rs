@@ -1,10 +1,10 @@
 //! The parts of a store, and their locks.
 
-use super::arena::Segment;
-use super::log::RecordLog;
-use super::retention::Retention;
-use super::shared::StoreShared;
-use super::stripe::Stripe;
+use crate::log::RecordLog;
+use crate::log::arena::Segment;
+use crate::namespaces::retention::Retention;
+use crate::shared::StoreShared;
+use crate::stripe::Stripe;
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
 use std::cell::Cell;
@@ -15,39 +15,39 @@ use std::time::{Duration, Instant};
 /// The items of this node, in memory.
 #[derive(Debug)]
 pub struct Store {
-    pub(super) stripes: Box<[StripeLock]>,
-    pub(super) shared: StoreShared,
-    pub(super) item_bytes_max: usize,
+    pub(crate) stripes: Box<[StripeLock]>,
+    pub(crate) shared: StoreShared,
+    pub(crate) item_bytes_max: usize,
     /// When a scheduled flush is due, in milliseconds since 1970; zero if none is scheduled.
-    pub(super) flush_at_ms: AtomicU64,
-    pub(super) crawler: Mutex<CrawlPosition>,
+    pub(crate) flush_at_ms: AtomicU64,
+    pub(crate) crawler: Mutex<CrawlPosition>,
     /// The rules that all stripes have. The lock keeps two changes apart.
-    pub(super) retention: Mutex<Arc<Retention>>,
+    pub(crate) retention: Mutex<Arc<Retention>>,
 }
 
 /// A stripe with its lock. The alignment keeps the locks of two stripes out of one cache line.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(super) struct StripeLock(pub(super) Mutex<Stripe>);
+pub(crate) struct StripeLock(pub(crate) Mutex<Stripe>);
 
 /// A position from which a walk over all items continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalkPosition {
-    pub(super) segment: u32,
-    pub(super) word: u32,
+    pub(crate) segment: u32,
+    pub(crate) word: u32,
     /// The [`Segment::generation`] that `word` refers to.
-    pub(super) generation: u32,
+    pub(crate) generation: u32,
 }
 
 impl WalkPosition {
     /// The start of the next segment.
-    pub(super) fn next(self) -> Self {
+    pub(crate) fn next(self) -> Self {
         Self { segment: self.segment + 1, ..Self::default() }
     }
 
     /// The position in the segment's present generation. If the segment was cleared since, that is
     /// its start.
-    pub(super) fn within(self, segment: &Segment) -> Self {
+    pub(crate) fn within(self, segment: &Segment) -> Self {
         let generation = segment.generation.load(Ordering::Relaxed);
         Self { generation, word: if generation == self.generation { self.word } else { 0 }, ..self }
     }
@@ -55,20 +55,20 @@ impl WalkPosition {
 
 /// The position of the crawler.
 #[derive(Debug, Default)]
-pub(super) struct CrawlPosition {
-    pub(super) from: WalkPosition,
+pub(crate) struct CrawlPosition {
+    pub(crate) from: WalkPosition,
     /// Number of flushes when this round began.
-    pub(super) flushes: u64,
+    pub(crate) flushes: u64,
     /// Number of flushes whose items were removed from all segments.
-    pub(super) flushes_done: u64,
+    pub(crate) flushes_done: u64,
     /// The index table to check next.
-    pub(super) table: usize,
+    pub(crate) table: usize,
     /// The rounds that have to look at every item, to move it into the group of its namespace.
-    pub(super) regrouping_rounds: u8,
+    pub(crate) regrouping_rounds: u8,
 }
 
 impl CrawlPosition {
-    pub(super) fn regroup_all(&mut self) {
+    pub(crate) fn regroup_all(&mut self) {
         // The present round has passed some segments already.
         self.regrouping_rounds = 2;
     }
@@ -78,14 +78,14 @@ impl Store {
     /// Locks the stripe of a key. The stripe is chosen by bits of the hash that determine neither
     /// the slot nor the index shard.
     #[inline]
-    pub(super) fn stripe(&self, hash: KeyHash) -> MutexGuard<'_, Stripe> {
+    pub(crate) fn stripe(&self, hash: KeyHash) -> MutexGuard<'_, Stripe> {
         let number = hash.0 >> 8 & (self.stripes.len() as u64 - 1);
         lock(&self.stripes[number as usize])
     }
 
     /// Calls `run` with a segment and the log that it belongs to, under the lock of their stripe.
     /// Returns none if the segment does not exist.
-    pub(super) fn with_locked_segment<R>(
+    pub(crate) fn with_locked_segment<R>(
         &self,
         number: u32,
         run: impl FnOnce(&mut RecordLog, &Segment) -> R,
@@ -110,7 +110,7 @@ pub fn lock_wait() -> Duration {
     LOCK_WAIT.get()
 }
 
-pub(super) fn lock(stripe: &StripeLock) -> MutexGuard<'_, Stripe> {
+pub(crate) fn lock(stripe: &StripeLock) -> MutexGuard<'_, Stripe> {
     match stripe.0.try_lock() {
         Ok(guard) => guard,
         Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),

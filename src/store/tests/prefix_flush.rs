@@ -1,7 +1,7 @@
 //! The life of a prefix's floor, from the flush until it is forgotten.
 
 use super::{SEED, TestCache, delete};
-use crate::prefix_floors::{PREFIX_FLOORS_KEPT, SWEPT_AFTER_MS};
+use crate::versions::prefix_floors::{PREFIX_FLOORS_KEPT, SWEPT_AFTER_MS};
 use crate::{MergeOutcome, PREFIX_FLOORS_MAX};
 use ringcached_protocol::item::{Expiry, HashedKey, Key, ReplicatedItem, Version};
 

@@ -1,0 +1,148 @@
+//! Frees the dead records of a stripe, by copying the live ones out of its emptiest segments. The
+//! caller says when.
+
+use crate::log::arena::SEGMENT_WORDS;
+use crate::log::queue::{NumberedSegment, SparseSegment};
+use crate::log::record::Record;
+use crate::log::{LiveRecord, RecordLog};
+use crate::shared::StoreShared;
+use ringcached_protocol::item::Timestamp;
+use std::cmp::Reverse;
+
+/// Segments are compacted while more than this part of all words is dead (1 / 8). Only segments
+/// less than three quarters live qualify: copying more would cost more than it frees.
+const DEAD_PART: usize = 8;
+const WORTH_COPYING: u32 = SEGMENT_WORDS as u32 / 4 * 3;
+
+/// A search looks at every segment, and with many namespaces a stripe has thousands of small ones. So one
+/// search picks this part of them (1 / 16).
+const PICKED_PART: usize = 16;
+
+/// If a search finds fewer, the next one waits until this many words were scanned for each segment.
+const PAUSE_WORDS_PER_SEGMENT: usize = 128;
+
+/// Chooses the segments to compact, and copies their records step by step.
+#[derive(Debug, Default)]
+pub(crate) struct Compactor {
+    victim: Option<Victim>,
+    /// What the last search has picked, the emptiest last.
+    picked: Vec<SparseSegment>,
+    /// Words to be scanned before the next search.
+    pause_words: usize,
+}
+
+/// A segment that is being compacted. It is no longer in its queue.
+#[derive(Debug)]
+struct Victim {
+    segment: NumberedSegment,
+    cursor: u32,
+}
+
+impl Compactor {
+    /// Compacts about `words` words, and at least one record. Returns the number of words, or none if
+    /// nothing is worth compacting.
+    #[inline]
+    pub(crate) fn step(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<usize> {
+        if self.victim.is_none() && self.dead_words(log) > log.queued_words() / DEAD_PART {
+            self.victim =
+                self.next_victim(log, shared).map(|segment| Victim { segment, cursor: 0 });
+        }
+        let scanned = self.victim.as_mut()?.copy_out(log, shared, words, now);
+        if let Some(victim) = self.victim.take_if(|victim| victim.is_done()) {
+            log.emptied(shared, victim.segment);
+        }
+        Some(scanned)
+    }
+
+    /// Counts other work towards the next search.
+    pub(crate) fn note_scanned(&mut self, words: usize) {
+        self.pause_words = self.pause_words.saturating_sub(words);
+    }
+
+    /// Whether a segment is being compacted, and so is in none of the log's queues.
+    pub(crate) fn has_victim(&self) -> bool {
+        self.victim.is_some()
+    }
+
+    /// Words of the stripe's dead records.
+    pub(crate) fn dead_words(&self, log: &RecordLog) -> usize {
+        let filled = log.queued_words() + self.victim.as_ref().map_or(0, Victim::words_left);
+        filled.saturating_sub(log.live_words())
+    }
+
+    fn next_victim(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+    ) -> Option<NumberedSegment> {
+        self.pause_words = self.pause_words.min(log.live_words() / 8);
+        loop {
+            if self.picked.is_empty() && (self.pause_words == 0 || !shared.evicts) {
+                self.search(log);
+            }
+            if let Some(segment) = log.take_sparse(self.picked.pop()?) {
+                return Some(segment);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn search(&mut self, log: &RecordLog) {
+        let mut segments = 0;
+        for queue in log.groups().queues() {
+            segments += queue.len();
+            queue.find_sparse(WORTH_COPYING, &mut self.picked);
+        }
+        let picked_max = segments.div_ceil(PICKED_PART);
+        if self.picked.len() > picked_max {
+            self.picked.select_nth_unstable_by_key(picked_max, SparseSegment::fullness);
+            self.picked.truncate(picked_max);
+        } else {
+            self.pause_words = segments * PAUSE_WORDS_PER_SEGMENT;
+        }
+        self.picked.sort_unstable_by_key(|segment| Reverse(segment.fullness()));
+    }
+}
+
+impl Victim {
+    fn copy_out(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) -> usize {
+        let (number, segment) = &self.segment;
+        let kind = segment.queue().kind;
+        let mut scanned = 0;
+        while scanned < words.max(1) && !self.is_done() {
+            let record_words = Record::at(segment, self.cursor).words();
+            if let Some(live) = LiveRecord::at(shared, *number, segment, self.cursor) {
+                if shared.is_removable(live.record, now) {
+                    log.remove_expired(shared, live.hash, live.place, live.record);
+                } else {
+                    // The crawler may have passed the segment that it moves to.
+                    let home = log.home_of(shared, live);
+                    log.relocate(shared, live, home.queue(kind), live.record.uses());
+                }
+            }
+            self.cursor += record_words as u32;
+            scanned += record_words;
+        }
+        scanned
+    }
+
+    fn is_done(&self) -> bool {
+        self.words_left() == 0 || self.segment.1.live() == 0
+    }
+
+    fn words_left(&self) -> usize {
+        (self.segment.1.filled() - self.cursor) as usize
+    }
+}

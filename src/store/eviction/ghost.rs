@@ -1,0 +1,93 @@
+//! Fingerprints of keys that were evicted from the small queue (the ghost queue of S3-FIFO). A key
+//! that returns soon goes directly to the main queue.
+
+use ringcached_ring::KeyHash;
+
+/// Fingerprints in one bucket. A new one replaces the oldest.
+const WAYS: usize = 4;
+
+/// Bytes for each remembered key.
+pub(crate) const BYTES_PER_KEY: usize = 2;
+
+/// A set of evicted keys with a fixed capacity. It forgets the oldest ones.
+#[derive(Debug, Default)]
+pub(crate) struct GhostKeys {
+    buckets: Box<[[u16; WAYS]]>,
+}
+
+impl GhostKeys {
+    /// Grows the capacity to about `keys`. Growing forgets all remembered keys.
+    #[inline]
+    pub(crate) fn reach(&mut self, keys: usize) {
+        let buckets = (keys / WAYS).max(1);
+        if buckets > self.buckets.len() {
+            self.buckets = vec![[0; WAYS]; buckets.next_power_of_two()].into_boxed_slice();
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.buckets.len() * WAYS * BYTES_PER_KEY
+    }
+
+    pub(crate) fn remember(&mut self, hash: KeyHash) {
+        let fingerprint = fingerprint(hash);
+        if let Some(bucket) = self.bucket(hash) {
+            let [first, second, third, _] = *bucket;
+            *bucket = [fingerprint, first, second, third];
+        }
+    }
+
+    /// Returns whether the key was remembered, and forgets it.
+    pub(crate) fn recall(&mut self, hash: KeyHash) -> bool {
+        let fingerprint = fingerprint(hash);
+        let Some(bucket) = self.bucket(hash) else { return false };
+        match bucket.iter().position(|&other| other == fingerprint) {
+            Some(at) => {
+                bucket[at] = 0;
+                true
+            }
+            None => false,
+        }
+    }
+
+    fn bucket(&mut self, hash: KeyHash) -> Option<&mut [u16; WAYS]> {
+        let mask = self.buckets.len().wrapping_sub(1);
+        self.buckets.get_mut(hash.0 as usize & mask)
+    }
+}
+
+/// A fingerprint is never zero: zero marks an empty place.
+fn fingerprint(hash: KeyHash) -> u16 {
+    ((hash.0 >> 28) as u16).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(n: u32) -> KeyHash {
+        KeyHash::new(0, &n.to_le_bytes())
+    }
+
+    #[test]
+    fn remembers_about_as_many_as_asked() {
+        let mut ghost = GhostKeys::default();
+        ghost.remember(hash(0));
+        assert!(!ghost.recall(hash(0)), "there is no room yet");
+        ghost.reach(4096);
+        (0..4096).for_each(|n| ghost.remember(hash(n)));
+        let recalled = (2048..4096).filter(|&n| ghost.recall(hash(n))).count();
+        assert!(recalled > 1700, "{recalled} of the last 2048");
+        let strangers = (10_000..14_096).filter(|&n| ghost.recall(hash(n))).count();
+        assert!(strangers < 8, "{strangers} of 4096 strangers");
+    }
+
+    #[test]
+    fn recalls_once() {
+        let mut ghost = GhostKeys::default();
+        ghost.reach(64);
+        ghost.remember(hash(1));
+        assert!(ghost.recall(hash(1)));
+        assert!(!ghost.recall(hash(1)));
+    }
+}

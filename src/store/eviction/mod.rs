@@ -1,0 +1,9 @@
+//! Keeps the store within its memory. [`reclaim`] decides when to make room, and drives the rest.
+
+mod compaction;
+pub(crate) mod ghost;
+pub(crate) mod memory;
+mod order;
+pub(crate) mod reclaim;
+mod scan;
+pub(crate) mod trim;

@@ -1,0 +1,492 @@
+//! Eviction and compaction: how a stripe makes room for new records.
+//!
+//! Memory is freed in whole segments, in one of two ways. If many records are dead, the segment
+//! with the fewest live words is compacted: its live records are copied to the end of their queue.
+//! Otherwise the oldest records are considered one by one, as in S3-FIFO (SOSP 2023):
+//!
+//! - The small queue, a twentieth of the memory, evicts records that were never read, and moves the
+//!   others to the main queue.
+//! - The main queue evicts records that were not read since it last considered them.
+//! - A key that returns soon after its eviction goes directly to the main queue.
+//! - Tombstones have a queue of their own. It makes room first, down to a twentieth of the memory.
+//!
+//! Each namespace has its own queues, and [`crate::eviction::order`] chooses among them.
+//!
+//! Each write pays for a part of this work, so no write waits for the scan of a whole segment.
+//!
+//! After the limit was lowered, writes and the crawler free the excess step by step, so no request
+//! waits for all of it. If another stripe has taken memory beyond the limit, the stripe frees
+//! exactly as much.
+
+use crate::eviction::compaction::Compactor;
+use crate::eviction::order::{EvictionPlan, EvictionRun};
+use crate::eviction::scan::{EvictionScan, ScanProgress, queue_with_garbage};
+use crate::log::arena::{SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
+use crate::log::queue::NumberedSegment;
+use crate::log::queue_id::{GroupId, QueueId};
+use crate::log::{RecordLog, SEGMENTS_BYTES_MIN};
+use crate::shared::StoreShared;
+use ringcached_protocol::item::Timestamp;
+
+/// A stripe that is mostly protected keeps this part of its share for other items (1 / 32), and lets the
+/// other stripes evict instead. Otherwise the keys that hash to it could not be cached at all.
+const UNPROTECTED_PART: usize = 32;
+
+/// The part of all segments that tombstones keep when memory is full: 1 / 20. Dropping one early is
+/// safe, but may cost a returning node other items of its slot.
+const TOMBSTONES_PART: usize = 20;
+
+/// Small segments that tombstones keep even if memory is full: while one is cleared, the other one
+/// takes the next tombstones.
+const TOMBSTONE_SEGMENTS_MIN: usize = 2;
+
+/// Dead words that a stripe may have while memory is free. Up to this number, or up to half of its
+/// words if that is more, it takes new segments instead of compacting.
+const DEAD_WORDS_FREE: usize = 2 * SEGMENT_WORDS;
+
+/// Small writes leave their part of the scan to a later one until this many words are due, because each step
+/// has a fixed cost.
+const STEP_WORDS: usize = 1 << 11;
+
+/// Words scanned for each word written.
+const SCANNED_PER_WRITTEN_WORD: usize = 3;
+
+/// Bytes that a search may move into protected namespaces for each byte that it needs. Then it borrows
+/// the room. Together with the stripe that gets the debt, that fills the largest possible minimum before
+/// memory is far over its limit.
+const RESCUED_PER_BYTE: usize = 16;
+
+/// Words scanned for each word written while the stripe exceeds its share.
+const SCANNED_PER_WORD_OVER_LIMIT: usize = 12;
+
+/// Words that one call of the crawler scans under the stripe's lock: a tenth of a millisecond for
+/// small items.
+const SHED_WORDS: usize = SEGMENT_WORDS / 4;
+
+/// Excess above which a stripe counts as far over its share. A search for room may itself take up
+/// to two segments more than the share, to copy the records that it keeps.
+const FAR_OVER_BYTES: usize = 2 * SEGMENT_BYTES;
+
+/// Decides when a stripe's log has to make room, and which records are evicted or copied for it.
+#[derive(Debug, Default)]
+pub(crate) struct Reclaimer {
+    compactor: Compactor,
+    /// Words that recent writes have left to be scanned.
+    words_due: usize,
+    /// While the stripe exceeds its share, each search for room continues the last one, until a segment
+    /// is freed. Otherwise each search would keep all records.
+    scan: EvictionScan,
+    plan: EvictionPlan,
+    /// The rest of the plan's current run.
+    run: Option<EvictionRun>,
+    debt: Option<EvictionDebt>,
+}
+
+/// What other stripes have to evict for a write to this one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct EvictionDebt {
+    /// Bytes taken although memory was full.
+    pub(crate) over_limit_bytes: usize,
+    /// A group whose namespace was at its maximum, and the bytes that it took.
+    pub(crate) over_max: Option<(GroupId, usize)>,
+}
+
+/// Why a stripe has to make room.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReclaimReason {
+    /// Memory is full, so items may be evicted.
+    Full,
+    /// Memory is free, but too many of the stripe's records are dead.
+    Fragmented,
+}
+
+impl Reclaimer {
+    /// Returns a segment of the queue with room for a record of this length. It evicts or compacts
+    /// if necessary, and returns none if nothing may be evicted.
+    pub(crate) fn segment_with_room(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<NumberedSegment> {
+        if log.is_over(shared) {
+            self.scan_excess(log, shared, words, now);
+        } else {
+            self.scan.begin_search();
+            self.scan_ahead(log, shared, words, now);
+        }
+        log.queue(queue)
+            .tail(words)
+            .cloned()
+            .or_else(|| self.next_segment(log, shared, queue, words, now))
+    }
+
+    /// Finds room for a record that does not fit into the last segment of its queue.
+    #[inline(never)]
+    fn next_segment(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<NumberedSegment> {
+        // Far above the limit, one write frees only one segment. Later writes and the crawler free
+        // the rest.
+        let mut freed_segment = false;
+        let claimed_before = log.claimed_bytes();
+        let rescue_limit = self.rescue_limit(SEGMENT_BYTES);
+        loop {
+            if let Some(tail) = log.queue(queue).tail(words) {
+                return Some(tail.clone());
+            }
+            if should_free_segment(log, shared, freed_segment) && log.give_back_spare(shared) {
+                freed_segment = true;
+                continue;
+            }
+            if log.keep_fitting_spare(shared, queue, words) {
+                log.extend_queue(shared, queue, words)?;
+                continue;
+            }
+            // After the limit was lowered, a segment of another size may replace the freed one.
+            let has_paid =
+                freed_segment && log.claimed_bytes() + 2 * SEGMENT_BYTES <= claimed_before;
+            if is_full(log, shared) && !may_add_tombstones(log, queue) && !has_paid {
+                if self.search(log, shared, rescue_limit, now).is_some() {
+                    continue;
+                }
+                if !may_borrow(shared) {
+                    return None;
+                }
+            } else if self.has_many_dead(log)
+                && self.step(log, shared, ReclaimReason::Fragmented, STEP_WORDS, now).is_some()
+            {
+                continue;
+            }
+            let bytes = log.extend_queue(shared, queue, words)?;
+            if shared.memory.is_over(0) {
+                self.debt.get_or_insert_default().over_limit_bytes += bytes;
+            }
+        }
+    }
+
+    /// The value of [`EvictionScan::rescued_bytes`] at which a search for `bytes` gives up.
+    fn rescue_limit(&self, bytes: usize) -> usize {
+        self.scan.rescued_bytes() + bytes * RESCUED_PER_BYTE
+    }
+
+    fn should_give_up(&self, shared: &StoreShared, rescue_limit: usize) -> bool {
+        self.scan.rescued_bytes() >= rescue_limit && may_borrow(shared)
+    }
+
+    /// One step of a search that a write is waiting for.
+    fn search(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        rescue_limit: usize,
+        now: Timestamp,
+    ) -> Option<usize> {
+        if self.should_give_up(shared, rescue_limit) {
+            return None;
+        }
+        self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now)
+    }
+
+    /// Leaves it to the other stripes to evict what a write takes beyond its namespace's maximum.
+    pub(crate) fn owe_to_namespace(&mut self, group: GroupId, bytes: usize) {
+        self.debt.get_or_insert_default().over_max = Some((group, bytes));
+    }
+
+    /// Makes room for a large value outside the segments. Returns whether the value may be stored.
+    pub(crate) fn make_room_for_large(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        bytes: usize,
+        now: Timestamp,
+    ) -> bool {
+        if !log.is_over(shared) {
+            self.scan.begin_search();
+        }
+        if bytes + SEGMENTS_BYTES_MIN > shared.memory.limit() {
+            return false;
+        }
+        // Freeing twice the new value's size is enough: after the limit was lowered, each such
+        // write reduces the excess.
+        let enough = log.claimed_bytes().saturating_sub(2 * bytes);
+        let rescue_limit = self.rescue_limit(bytes);
+        while shared.memory.is_over(bytes) && log.claimed_bytes() > enough {
+            if log.give_back_spare(shared) {
+                continue;
+            }
+            let is_below_share = may_exceed_limit(log, shared, bytes);
+            if is_below_share || self.search(log, shared, rescue_limit, now).is_none() {
+                // Even if this value is refused, so that there is room for the next one.
+                self.debt.get_or_insert_default().over_limit_bytes += bytes;
+                let is_empty = log.live_words() == 0;
+                if !is_below_share && !is_empty && !may_borrow(shared) {
+                    return false;
+                }
+                break;
+            }
+        }
+        shared.evicts || !shared.memory.is_over(bytes)
+    }
+
+    /// Evicts part of the excess, looking at no more than `records_max` records. Returns the number
+    /// of records it looked at.
+    pub(crate) fn evict_excess(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        records_max: u64,
+        now: Timestamp,
+    ) -> u64 {
+        let mut checked = 0;
+        let mut words = 0;
+        while checked < records_max && words < SHED_WORDS && has_too_much(log, shared) {
+            if log.give_back_spare(shared) {
+                self.scan.begin_search();
+                continue;
+            }
+            let Some(scanned) = self.step(log, shared, ReclaimReason::Full, 0, now) else { break };
+            words += scanned;
+            checked += 1;
+        }
+        checked
+    }
+
+    /// Evicts `bytes` that another stripe has taken beyond the limit. Returns how many of them no
+    /// further stripe has to be asked for.
+    pub(crate) fn evict_for_others(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        bytes: usize,
+        now: Timestamp,
+    ) -> usize {
+        let before = log.claimed_bytes();
+        self.scan.begin_search();
+        let rescue_limit = self.rescue_limit(bytes);
+        while shared.memory.is_over(0) && log.claimed_bytes() + bytes > before {
+            if self.should_give_up(shared, rescue_limit) {
+                return bytes;
+            }
+            if !log.give_back_spare(shared)
+                && self.step(log, shared, ReclaimReason::Full, STEP_WORDS, now).is_none()
+            {
+                break;
+            }
+        }
+        before.saturating_sub(log.claimed_bytes())
+    }
+
+    /// Takes what other stripes have to evict for the writes since the last call.
+    #[inline]
+    pub(crate) fn take_debt(&mut self) -> Option<EvictionDebt> {
+        self.debt.take()
+    }
+
+    /// Whether a segment is being compacted, and so is in none of the log's queues.
+    pub(crate) fn is_compacting(&self) -> bool {
+        self.compactor.has_victim()
+    }
+
+    /// Whether the stripe has too many dead records to take more memory, even if some is free.
+    fn has_many_dead(&self, log: &RecordLog) -> bool {
+        let free = if log.is_small() { 2 * SMALL_SEGMENT_WORDS } else { DEAD_WORDS_FREE };
+        self.compactor.dead_words(log) > log.live_words().max(free)
+    }
+
+    /// Scans ahead of need, in proportion to the words written.
+    fn scan_ahead(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) {
+        if log.has_spare() {
+            return;
+        }
+        self.words_due += words * SCANNED_PER_WRITTEN_WORD;
+        if self.words_due < STEP_WORDS {
+            return;
+        }
+        let mut words_due = std::mem::take(&mut self.words_due);
+        while words_due > 0 && !log.has_spare() {
+            // A large value takes only a few words here, but its eviction may free all that is needed.
+            let reason = if is_full(log, shared) {
+                ReclaimReason::Full
+            } else if self.has_many_dead(log) {
+                ReclaimReason::Fragmented
+            } else {
+                return;
+            };
+            match self.step(log, shared, reason, words_due, now) {
+                Some(words) => words_due = words_due.saturating_sub(words.max(1)),
+                None => return self.compactor.note_scanned(words_due),
+            }
+        }
+    }
+
+    /// Scans in proportion to the words written, and frees the segments that become empty.
+    fn scan_excess(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) {
+        let mut words_due = words * SCANNED_PER_WORD_OVER_LIMIT;
+        while words_due > 0 && log.is_over(shared) {
+            if log.give_back_spare(shared) {
+                self.scan.begin_search();
+                continue;
+            }
+            match self.step(log, shared, ReclaimReason::Full, words_due, now) {
+                Some(words) => words_due = words_due.saturating_sub(words.max(1)),
+                None => return,
+            }
+        }
+    }
+
+    /// Evicts, keeps or copies records of up to about `words` words, and at least one. Returns the words
+    /// that it scanned, or none if it is stuck because nothing may be evicted.
+    fn step(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        reason: ReclaimReason,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<usize> {
+        match self.compactor.step(log, shared, words, now) {
+            None if reason == ReclaimReason::Full => self
+                .scan_oldest(log, shared, words, now)
+                .map(|progress| progress.segment_words)
+                .inspect(|&words| self.compactor.note_scanned(words)),
+            compacted => compacted,
+        }
+    }
+
+    /// Considers the oldest records for eviction, in the queue that exceeds its part.
+    fn scan_oldest(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        words: usize,
+        now: Timestamp,
+    ) -> Option<ScanProgress> {
+        let tombstones = log.queue(QueueId::TOMBSTONES);
+        let tombstone = EvictionRun::of_one_record(QueueId::TOMBSTONES);
+        if !shared.evicts {
+            // Only tombstones make room: losing one is better than refusing a write.
+            let has_enough = tombstones.len() >= TOMBSTONE_SEGMENTS_MIN;
+            return self.scan.step(log, has_enough.then_some(tombstone)?, shared, now);
+        }
+        let tombstone_words = tombstones.words();
+        let kept_words = (log.queued_words() + log.large_bytes() / 4) / TOMBSTONES_PART;
+        if tombstone_words > kept_words {
+            let words = words.min(tombstone_words - kept_words);
+            return self.scan.step(log, EvictionRun { words, ..tombstone }, shared, now);
+        }
+        let Some(run) = self.next_run(log, shared, now) else {
+            shared.memory.note_protected(log.stripe());
+            // Protected records are never scanned, so only compaction frees the dead ones among them.
+            self.compactor.note_scanned(STEP_WORDS);
+            let leaves_it_to_others = may_borrow(shared) && log.live_words() > tombstone_words;
+            return if leaves_it_to_others {
+                None
+            } else {
+                self.scan.step(log, tombstone, shared, now)
+            };
+        };
+        let part = EvictionRun { words: words.min(run.words), ..run };
+        let progress = self.scan.step(log, part, shared, now)?;
+        self.plan.note_scanned(progress.segment_words);
+        self.run = (progress.words < run.words)
+            .then(|| EvictionRun { words: run.words - progress.words, ..run });
+        Some(progress)
+    }
+
+    /// The items that have to make room for the store, if any may.
+    fn next_run(
+        &mut self,
+        log: &RecordLog,
+        shared: &StoreShared,
+        now: Timestamp,
+    ) -> Option<EvictionRun> {
+        if let Some(run) = self.run.take()
+            && log.queue(run.queue).len() > 0
+            && !log.retention().protects(run.queue.group, &shared.usage)
+        {
+            return Some(run);
+        }
+        let run = self
+            .plan
+            .next_run(self.scan.order(log, shared))
+            .or_else(|| self.replan(log, shared))?;
+        // Flushed items must not push the new ones of their namespace out of its minimum.
+        let group = run.queue.group;
+        let has_min = log.retention().quota(group).min > 0;
+        let garbage = has_min.then(|| queue_with_garbage(log, shared, group, now)).flatten();
+        Some(garbage.map_or(run, EvictionRun::of_one_record))
+    }
+
+    /// Makes a new plan, and returns its first run.
+    #[inline(never)]
+    fn replan(&mut self, log: &RecordLog, shared: &StoreShared) -> Option<EvictionRun> {
+        let order = self.scan.order(log, shared);
+        let survey = order.survey();
+        let share = shared.memory.per_stripe(shared.memory.limit());
+        // That is more than namespaces can reserve, so some other stripe has less.
+        let is_crowded = survey.protected_bytes > share / 5 * 4
+            && survey.evictable_bytes < share / UNPROTECTED_PART;
+        if is_crowded && may_borrow(shared) {
+            return None;
+        }
+        self.plan = order.plan(&survey);
+        self.plan.next_run(order)
+    }
+}
+
+/// Whether a stripe with nothing to evict may take memory that the others then have to free.
+fn may_borrow(shared: &StoreShared) -> bool {
+    shared.evicts && !shared.memory.is_far_over()
+}
+
+/// Whether the stripe may not take another segment.
+fn is_full(log: &RecordLog, shared: &StoreShared) -> bool {
+    // One more segment stays free for compaction.
+    shared.memory.is_over(2 * SEGMENT_BYTES)
+        && log.segment_bytes() + SEGMENT_BYTES > SEGMENTS_BYTES_MIN
+        && !may_exceed_limit(log, shared, 2 * SEGMENT_BYTES)
+}
+
+/// Whether the stripe may take `bytes` although memory is full, because it is below its share.
+/// Other stripes then evict as much.
+fn may_exceed_limit(log: &RecordLog, shared: &StoreShared, bytes: usize) -> bool {
+    shared.evicts && log.claimed_bytes() + bytes <= shared.memory.share()
+}
+
+/// Whether a tombstone may take a segment although memory is full. Otherwise a full stripe that
+/// evicts nothing could not delete anything either.
+fn may_add_tombstones(log: &RecordLog, queue: QueueId) -> bool {
+    queue == QueueId::TOMBSTONES && log.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
+}
+
+/// Whether a search for room should free an empty segment instead of using it. A search far
+/// over the share frees only one, so that a single write does not pay for all.
+fn should_free_segment(log: &RecordLog, shared: &StoreShared, freed_segment: bool) -> bool {
+    let is_far_over = log.has_more_than_share(shared, FAR_OVER_BYTES);
+    log.is_over(shared) && !(freed_segment && is_far_over)
+}
+
+/// Whether the stripe exceeds its share, by its segments or by large values.
+fn has_too_much(log: &RecordLog, shared: &StoreShared) -> bool {
+    log.is_over(shared) || log.large_bytes() > 0 && log.has_more_than_share(shared, 0)
+}

@@ -1,0 +1,150 @@
+//! Decides what becomes of the oldest records of a queue. The caller says which queue, and when.
+
+use crate::eviction::order::{EvictionOrder, EvictionRun};
+use crate::log::arena::SEGMENT_WORDS;
+use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::record::Record;
+use crate::log::{LiveRecord, RecordLog};
+use crate::shared::StoreShared;
+use ringcached_protocol::item::Timestamp;
+
+/// Minimum reads that move a record from the small queue to the main one. With 2 the hit ratio for
+/// zipf 0.99 is 1.2 points lower, with 3 another 0.8.
+const USES_WANTED: u32 = 1;
+
+/// Words of records that one search for room may keep. After that it evicts every record, even one
+/// that is read often. Otherwise a search would never end when all records are read faster than
+/// they are scanned.
+const KEPT_WORDS_MAX: usize = 4 * SEGMENT_WORDS;
+
+/// Evicts records or gives them another round, and counts the copying that this takes.
+#[derive(Debug, Default)]
+pub(crate) struct EvictionScan {
+    /// Words of records that the current search for room has kept.
+    kept_words: usize,
+    rescued_bytes: usize,
+}
+
+/// The part of a run that was scanned.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ScanProgress {
+    pub(crate) records: u64,
+    /// The words that those took in their segment.
+    pub(crate) segment_words: usize,
+    /// The words that they took with their large values.
+    pub(crate) words: usize,
+}
+
+impl EvictionScan {
+    #[inline]
+    pub(crate) fn begin_search(&mut self) {
+        self.kept_words = 0;
+    }
+
+    /// The bytes of all items so far that were due for eviction, but turned out to belong in a protected
+    /// namespace. That happens after a change of namespaces, until the crawler has sorted them.
+    pub(crate) fn rescued_bytes(&self) -> usize {
+        self.rescued_bytes
+    }
+
+    pub(crate) fn order<'a>(
+        &self,
+        log: &'a RecordLog,
+        shared: &'a StoreShared,
+    ) -> EvictionOrder<'a> {
+        EvictionOrder {
+            groups: log.groups(),
+            retention: log.retention(),
+            usage: &shared.usage,
+            is_overdue: self.kept_words >= KEPT_WORDS_MAX,
+        }
+    }
+
+    /// Handles the first record of a run, and more until the run or the segment ends, or the group becomes
+    /// protected. Returns none if the queue has no segment.
+    pub(crate) fn step(
+        &mut self,
+        log: &mut RecordLog,
+        run: EvictionRun,
+        shared: &StoreShared,
+        now: Timestamp,
+    ) -> Option<ScanProgress> {
+        let ((number, segment), mut word) = log.queue(run.queue).front()?;
+        let mut progress = ScanProgress::default();
+        while word < segment.filled() {
+            let record = Record::at(&segment, word);
+            let words = record.words();
+            if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
+                progress.words += record.large_value().map_or(0, |_| record.value_len() / 4);
+                self.evict_or_keep(log, shared, live, run.queue, now);
+            }
+            word += words as u32;
+            progress.records += 1;
+            progress.segment_words += words;
+            progress.words += words;
+            if progress.words >= run.words
+                || log.retention().protects(run.queue.group, &shared.usage)
+            {
+                break;
+            }
+        }
+        log.advance_scan(shared, run.queue, word);
+        Some(progress)
+    }
+
+    fn evict_or_keep(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        live: LiveRecord<'_>,
+        queue: QueueId,
+        now: Timestamp,
+    ) {
+        let LiveRecord { place, record, hash, .. } = live;
+        if shared.is_garbage(record, now) {
+            return log.remove_expired(shared, hash, place, record);
+        }
+        if record.is_tombstone() {
+            shared.forget(hash, record);
+            return log.remove(shared, hash, place);
+        }
+        let uses = record.uses();
+        let may_keep = self.kept_words < KEPT_WORDS_MAX;
+        let home = log.home_of(shared, live);
+        let is_rescue = home != queue.group && log.retention().protects(home, &shared.usage);
+        let next = if home != queue.group {
+            (may_keep || is_rescue).then_some((queue.kind, uses))
+        } else if queue.kind == QueueKind::Main {
+            (may_keep && uses > 0).then(|| (QueueKind::Main, uses - 1))
+        } else {
+            (may_keep && uses >= USES_WANTED).then_some((QueueKind::Main, 0))
+        };
+        if let Some((kind, uses)) = next {
+            if is_rescue {
+                self.rescued_bytes += record.charge();
+            } else {
+                self.kept_words += record.words();
+            }
+            if log.relocate(shared, live, home.queue(kind), uses) {
+                return;
+            }
+        }
+        log.evict(shared, live, queue);
+    }
+}
+
+/// A queue of this group's namespace whose oldest record is dead, expired or flushed.
+pub(crate) fn queue_with_garbage(
+    log: &RecordLog,
+    shared: &StoreShared,
+    group: GroupId,
+    now: Timestamp,
+) -> Option<QueueId> {
+    let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_garbage(record, now);
+    let in_group = |id: GroupId| {
+        let group = log.groups().get(id).filter(|it| it.has_item_segments())?;
+        let has_garbage = |kind| group.queue(kind).has_free_step(is_needed).then(|| id.queue(kind));
+        has_garbage(QueueKind::Small).or_else(|| has_garbage(QueueKind::Main))
+    };
+    in_group(group.own()).or_else(|| in_group(group.spare()))
+}

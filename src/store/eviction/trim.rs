@@ -1,0 +1,74 @@
+//! Evicts from a namespace that is at its maximum, in one stripe.
+
+use crate::eviction::order::EvictionRun;
+use crate::eviction::scan::{EvictionScan, queue_with_garbage};
+use crate::log::RecordLog;
+use crate::log::queue_id::GroupId;
+use crate::shared::StoreShared;
+use ringcached_protocol::item::Timestamp;
+
+/// A trim evicts this part of what the namespace may have in the stripe (1 / 32), up to a limit, even if it
+/// needs less. The next few writes then find room without one.
+const RUN_PART: usize = 32;
+const RUN_BYTES_MAX: usize = 16 << 10;
+
+/// How far a namespace is to be trimmed in one stripe.
+#[derive(Clone, Copy)]
+pub(crate) struct Trim {
+    group: GroupId,
+    /// The size of the write that asks for it.
+    bytes: usize,
+    /// The part of those bytes that the namespace's usage does not include yet.
+    pending_bytes: usize,
+}
+
+/// The result of a [`Trim`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Trimmed {
+    pub(crate) looked_at: u64,
+    /// Whether the namespace fits now, or has given up as much as one write should pay for.
+    pub(crate) is_enough: bool,
+}
+
+impl Trim {
+    /// Makes room for a namespace to grow by `bytes` in this stripe.
+    pub(crate) fn before_write(group: GroupId, bytes: usize) -> Self {
+        Self { group, bytes, pending_bytes: bytes }
+    }
+
+    /// Makes up for `bytes` that a namespace has taken in another stripe.
+    pub(crate) fn after_write(group: GroupId, bytes: usize) -> Self {
+        Self { group, bytes, pending_bytes: 0 }
+    }
+
+    /// Removes expired and flushed items first, and others only if the store evicts.
+    pub(crate) fn run(self, log: &mut RecordLog, shared: &StoreShared, now: Timestamp) -> Trimmed {
+        let Self { group, bytes, pending_bytes } = self;
+        let max = log.retention().quota(group).max.unwrap_or(usize::MAX);
+        // Each stripe keeps its even part, so that all evict items of the same age.
+        let even_part = shared.memory.per_stripe(max.saturating_sub(bytes - pending_bytes));
+        let kept_here = even_part.saturating_sub(pending_bytes);
+        let before = log.groups().namespace_bytes(group);
+        let words = (even_part / RUN_PART).min(RUN_BYTES_MAX) / 4;
+        let mut scan = EvictionScan::default();
+        let mut looked_at = 0;
+        let is_enough = loop {
+            let here = log.groups().namespace_bytes(group);
+            // Freeing twice as much reduces the excess after the maximum was lowered.
+            if shared.usage.of(group) + pending_bytes <= max || here + 2 * bytes <= before {
+                break true;
+            }
+            let may_evict =
+                shared.evicts && (here > kept_here || log.retention().never_evicts(group.own()));
+            let run = if let Some(queue) = queue_with_garbage(log, shared, group, now) {
+                EvictionRun::of_one_record(queue)
+            } else if may_evict && let Some(queue) = scan.order(log, shared).for_namespace(group) {
+                EvictionRun { queue, words: words.min(log.queue(queue).words() / 2) }
+            } else {
+                break false;
+            };
+            looked_at += scan.step(log, run, shared, now).map_or(0, |it| it.records).max(1);
+        };
+        Trimmed { looked_at, is_enough }
+    }
+}

@@ -1,0 +1,388 @@
+//! Segments: the memory that items live in.
+//!
+//! A segment holds records of any size. Space freed by one workload therefore serves any other, and
+//! value sizes cause no fragmentation.
+
+use crate::log::pages::{PAGE_WORDS, PAGES_MAX, PagePool, Pages};
+use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use prefetch_index::prefetch_index;
+use ringcached_protocol::item::Expiry;
+use ringcached_sync::Locked;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+
+/// Words of the largest segment. That is 256 KiB, so the position of a record fits into 16 bits.
+pub(crate) const SEGMENT_WORDS: usize = PAGES_MAX * PAGE_WORDS;
+const WORD_BITS: u32 = SEGMENT_WORDS.ilog2();
+
+/// Words of a small segment, for stripes with few items.
+pub(crate) const SMALL_SEGMENT_WORDS: usize = 2 * PAGE_WORDS;
+
+/// What a segment takes beside its pages. The constant is for its reference counts and its entry in a queue.
+const HEADER_BYTES: usize = size_of::<Segment>() + size_of::<Slot>() + 64;
+
+/// Bytes of the largest segment, with its header.
+pub(crate) const SEGMENT_BYTES: usize = SEGMENT_WORDS * 4 + HEADER_BYTES;
+
+/// Words of a segment for records of this size. The segment holds as many as fit and wastes less
+/// than a page at its end.
+pub(crate) fn segment_words(record_words: usize) -> usize {
+    let filled = SEGMENT_WORDS / record_words * record_words;
+    filled.next_multiple_of(PAGE_WORDS)
+}
+
+/// Words of a segment for records of this size, in a group with this many live words. Each queue leaves
+/// about one segment unused at its two ends, and a stripe may have hundreds of queues. So their
+/// segments grow with what they hold.
+pub(crate) fn proportional_segment_words(record_words: usize, live_words: usize) -> usize {
+    const PART: usize = 32;
+    const WASTED_PART: usize = 6;
+    // The room that a record does not fit into is lost, so a segment should hold several.
+    let for_records = (live_words / 8).clamp(record_words, 8 * record_words);
+    let wanted =
+        for_records.max(1 << (live_words / PART).max(PAGE_WORDS).ilog2()).min(SEGMENT_WORDS);
+    let mut records = wanted / record_words;
+    loop {
+        // Less than a page is left over, so this ends at six pages at the latest.
+        let words = (records * record_words).next_multiple_of(PAGE_WORDS);
+        if words % record_words <= words / WASTED_PART {
+            return words;
+        }
+        records += 1;
+    }
+}
+
+/// The position of a record: the number of its segment, and the record's first word there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub(crate) segment: u32,
+    pub(crate) word: u32,
+}
+
+impl Place {
+    pub(crate) fn new(segment: u32, word: u32) -> Self {
+        Self { segment, word }
+    }
+
+    #[inline]
+    pub(crate) fn from_bytes(bytes: [u8; 5]) -> Self {
+        let mut wide = [0; 8];
+        wide[..5].copy_from_slice(&bytes);
+        let wide = u64::from_le_bytes(wide);
+        Self { segment: (wide >> WORD_BITS) as u32, word: wide as u32 & ((1 << WORD_BITS) - 1) }
+    }
+
+    #[inline]
+    pub(crate) fn to_bytes(self) -> [u8; 5] {
+        let wide = u64::from(self.segment) << WORD_BITS | u64::from(self.word);
+        let mut bytes = [0; 5];
+        bytes.copy_from_slice(&wide.to_le_bytes()[..5]);
+        bytes
+    }
+}
+
+/// One segment. Only its owning stripe appends records, while any thread may read them, so each
+/// word is an atomic.
+///
+/// The index orders these accesses:
+/// - A record is in the index only after it was written completely.
+/// - A record is overwritten only under the write lock of its index shard.
+/// - A segment is reused only after none of its records is in the index.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) words: Pages,
+    /// The number of the owning stripe.
+    pub(crate) stripe: u32,
+    /// Words written so far.
+    pub(crate) filled: AtomicU32,
+    /// Words of live records.
+    pub(crate) live: AtomicU32,
+    /// No record of the segment expires before this second. `u32::MAX`: none ever expires.
+    pub(crate) expires_from_s: AtomicU32,
+    /// No value in the segment is longer than this number of bytes. Expired and flushed values may
+    /// be longer.
+    pub(crate) value_len_max: AtomicU32,
+    /// The [`QueueId`] of the queue that the segment belongs to.
+    group: AtomicU16,
+    kind: AtomicU8,
+    /// When its first and its last record were appended, by the clock of its stripe's groups.
+    first_at: AtomicU64,
+    last_at: AtomicU64,
+    /// Identifies one use of the segment. It changes when the segment is cleared, and differs for
+    /// later segments with its number, so a saved position can be recognized as outdated.
+    pub(crate) generation: AtomicU32,
+}
+
+impl Segment {
+    fn new(stripe: u32, words: Pages) -> Self {
+        Self {
+            words,
+            stripe,
+            filled: AtomicU32::new(0),
+            live: AtomicU32::new(0),
+            expires_from_s: AtomicU32::new(u32::MAX),
+            value_len_max: AtomicU32::new(0),
+            group: AtomicU16::new(0),
+            kind: AtomicU8::new(0),
+            first_at: AtomicU64::new(0),
+            last_at: AtomicU64::new(0),
+            generation: AtomicU32::new(next_generation()),
+        }
+    }
+
+    /// Bytes that the segment takes, with its header.
+    pub(crate) fn bytes(&self) -> usize {
+        self.words.len() * 4 + HEADER_BYTES
+    }
+
+    /// Whether a record of this many words still fits.
+    #[inline]
+    pub(crate) fn has_room(&self, words: usize) -> bool {
+        self.filled() as usize + words <= self.words.len()
+    }
+
+    /// Empties the segment. None of its records may be in the index any more.
+    pub(crate) fn clear(&self) {
+        self.filled.store(0, Ordering::Relaxed);
+        self.live.store(0, Ordering::Relaxed);
+        self.expires_from_s.store(u32::MAX, Ordering::Relaxed);
+        self.value_len_max.store(0, Ordering::Relaxed);
+        self.generation.store(next_generation(), Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn filled(&self) -> u32 {
+        self.filled.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn live(&self) -> u32 {
+        self.live.load(Ordering::Relaxed)
+    }
+
+    /// Adds to the words of live records; a negative number subtracts. Only the owning stripe calls
+    /// it, so a load and a store are enough.
+    #[inline]
+    pub(crate) fn count_live(&self, words: i64) {
+        let live = i64::from(self.live()) + words;
+        debug_assert!(live >= 0, "more words died than lived");
+        self.live.store(live as u32, Ordering::Relaxed);
+    }
+
+    /// Notes the expiry of a record in the segment.
+    pub(crate) fn note_expiry(&self, expiry: Expiry) {
+        if let Expiry::At(second) = expiry {
+            let earliest = self.expires_from_s.load(Ordering::Relaxed).min(second);
+            self.expires_from_s.store(earliest, Ordering::Relaxed);
+        }
+    }
+
+    /// Notes the length of a value in the segment. The caller holds the lock of its stripe.
+    #[inline]
+    pub(crate) fn note_value_len(&self, len: usize) {
+        if len as u32 > self.value_len_max.load(Ordering::Relaxed) {
+            self.value_len_max.store(len as u32, Ordering::Relaxed);
+        }
+    }
+
+    /// The queue that the segment belongs to.
+    #[inline]
+    pub(crate) fn queue(&self) -> QueueId {
+        let kind = QueueKind::ALL[usize::from(self.kind.load(Ordering::Relaxed))];
+        GroupId::at(self.group.load(Ordering::Relaxed).into()).queue(kind)
+    }
+
+    /// Begins a use of the empty segment.
+    pub(crate) fn open(&self, queue: QueueId, clock: u64) {
+        self.group.store(queue.group.index() as u16, Ordering::Relaxed);
+        self.kind.store(queue.kind as u8, Ordering::Relaxed);
+        self.first_at.store(clock, Ordering::Relaxed);
+        self.last_at.store(clock, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn note_appended(&self, words: usize, clock: u64) {
+        self.filled.store(self.filled() + words as u32, Ordering::Relaxed);
+        self.count_live(words as i64);
+        self.last_at.store(clock, Ordering::Relaxed);
+    }
+
+    /// When the present use of the segment began, by the clock of its stripe's groups.
+    #[inline]
+    pub(crate) fn opened_at(&self) -> u64 {
+        self.first_at.load(Ordering::Relaxed)
+    }
+
+    /// About when the record at this word was appended.
+    pub(crate) fn appended_at(&self, word: u32) -> u64 {
+        let [first, last] = [&self.first_at, &self.last_at].map(|at| at.load(Ordering::Relaxed));
+        first + (last - first).saturating_mul(word.into()) / u64::from(self.filled().max(1))
+    }
+}
+
+/// A number for the next use of any segment. Zero is never returned: walks start with it.
+fn next_generation() -> u32 {
+    static USES: AtomicU32 = AtomicU32::new(1);
+    USES.fetch_add(1, Ordering::Relaxed)
+}
+
+type Slot = RwLock<Option<Arc<Segment>>>;
+
+/// Words of a cache line, and how many lines of a record are worth loading ahead. The processor's
+/// own prefetcher loads the lines after them.
+const LINE_WORDS: usize = 16;
+const LINES_PREFETCHED: usize = 3;
+
+/// Segments in one block of the table.
+const BLOCK: usize = 1 << 10;
+/// With this many blocks the table covers 4 TiB, as much as a [`Place`] can address.
+const BLOCKS: usize = (1 << 24) / BLOCK;
+
+/// All segments, by number. Threads that read or append take a slot's read lock. The write lock is
+/// taken only to add a segment or to free its memory, when none of its records is in the index.
+#[derive(Debug)]
+pub(crate) struct Arena {
+    blocks: Box<[OnceLock<Box<[Slot]>>]>,
+    numbers: Mutex<Numbers>,
+    pages: Arc<PagePool>,
+}
+
+/// The segment numbers in use.
+#[derive(Debug, Default)]
+struct Numbers {
+    next: u32,
+    free: Vec<u32>,
+}
+
+/// A segment that cannot be freed while this guard is held.
+pub(crate) struct SegmentGuard<'a>(RwLockReadGuard<'a, Option<Arc<Segment>>>);
+
+impl Deref for SegmentGuard<'_> {
+    type Target = Segment;
+
+    #[inline]
+    fn deref(&self) -> &Segment {
+        self.0.as_deref().expect("an empty slot is not held")
+    }
+}
+
+impl SegmentGuard<'_> {
+    /// A handle on the segment without the guard, for the owning stripe: no other stripe can free
+    /// the segment.
+    #[inline]
+    pub(crate) fn share(&self) -> Arc<Segment> {
+        self.0.clone().expect("an empty slot is not held")
+    }
+}
+
+impl Arena {
+    pub(crate) fn new() -> Self {
+        Self {
+            blocks: (0..BLOCKS).map(|_| OnceLock::new()).collect(),
+            numbers: Mutex::default(),
+            pages: PagePool::new(),
+        }
+    }
+
+    /// Sets how many freed pages stay resident, for a store with this many bytes of memory.
+    pub(crate) fn limit_kept_pages(&self, store_bytes: u64) {
+        self.pages.limit(store_bytes);
+    }
+
+    /// Numbers handed out so far; all segments have smaller ones.
+    pub(crate) fn numbers(&self) -> u32 {
+        self.numbers.locked().next
+    }
+
+    /// Allocates a segment of this many words. Returns none if all numbers are in use.
+    pub(crate) fn take(&self, stripe: u32, words: usize) -> Option<(u32, Arc<Segment>)> {
+        let number = self.number()?;
+        let block = self.blocks[number as usize / BLOCK]
+            .get_or_init(|| (0..BLOCK).map(|_| RwLock::new(None)).collect());
+        let segment = Arc::new(Segment::new(stripe, self.pages.take(words.div_ceil(PAGE_WORDS))));
+        let mut slot =
+            block[number as usize % BLOCK].write().unwrap_or_else(PoisonError::into_inner);
+        *slot = Some(Arc::clone(&segment));
+        Some((number, segment))
+    }
+
+    fn number(&self) -> Option<u32> {
+        let mut numbers = self.numbers.locked();
+        if let Some(number) = numbers.free.pop() {
+            return Some(number);
+        }
+        let number = numbers.next;
+        ((number as usize) < BLOCKS * BLOCK).then(|| {
+            numbers.next += 1;
+            number
+        })
+    }
+
+    /// Frees the memory of a segment, and its number.
+    pub(crate) fn give_back(&self, number: u32) {
+        if let Some(slot) = self.slot(number) {
+            *slot.write().unwrap_or_else(PoisonError::into_inner) = None;
+        }
+        self.numbers.locked().free.push(number);
+    }
+
+    #[inline]
+    fn slot(&self, number: u32) -> Option<&Slot> {
+        let block = self.blocks.get(number as usize / BLOCK)?.get()?;
+        Some(&block[number as usize % BLOCK])
+    }
+
+    /// Starts to load the record at `place` into the cache. The place was looked up earlier, so it
+    /// may hold another record by now, or none.
+    #[inline]
+    pub(crate) fn prefetch(&self, place: Place) {
+        let Some(segment) = self.segment(place.segment) else { return };
+        // An ordinary load would have to finish before the segment is unlocked.
+        for line in 0..LINES_PREFETCHED {
+            prefetch_index(&*segment.words, place.word as usize + line * LINE_WORDS);
+        }
+    }
+
+    /// The segment with this number, if it exists.
+    #[inline]
+    pub(crate) fn segment(&self, number: u32) -> Option<SegmentGuard<'_>> {
+        let slot = self.slot(number)?.read().unwrap_or_else(PoisonError::into_inner);
+        slot.is_some().then_some(SegmentGuard(slot))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn places_are_forty_bits() {
+        for place in [Place::new(0, 0), Place::new(0xff_ffff, 0xffff), Place::new(70_000, 3)] {
+            assert_eq!(Place::from_bytes(place.to_bytes()), place);
+        }
+    }
+
+    #[test]
+    fn a_segment_is_as_long_as_its_records() {
+        assert_eq!(segment_words(30), SEGMENT_WORDS);
+        for record in [5000, 8256, 15_010, 16_456] {
+            let words = segment_words(record);
+            assert!(words <= SEGMENT_WORDS && words % record < PAGE_WORDS, "{record}: {words}");
+            assert_eq!(words / record, SEGMENT_WORDS / record);
+        }
+    }
+
+    #[test]
+    fn numbers_are_used_again() {
+        let arena = Arena::new();
+        let (first, _) = arena.take(0, SEGMENT_WORDS).unwrap();
+        let (second, _) = arena.take(0, SMALL_SEGMENT_WORDS).unwrap();
+        assert_ne!(first, second);
+        arena.give_back(first);
+        assert!(arena.segment(first).is_none());
+        assert!(arena.segment(second).is_some());
+        assert_eq!(arena.take(1, SEGMENT_WORDS).unwrap().0, first);
+        assert_eq!(arena.numbers(), 2);
+    }
+}

@@ -1,0 +1,201 @@
+//! The queues of a stripe, in groups that are evicted apart from each other.
+//!
+//! Each namespace has a group for its items, and another for the replicas that it can spare. A segment
+//! belongs to one group, so a protected namespace costs the eviction of the others nothing.
+
+use crate::log::arena::Segment;
+use crate::log::queue::{NumberedSegment, Queue};
+use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::stats::NamespaceStats;
+use ringcached_namespace::NAMESPACE_IDS;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// All groups of a stripe, up to the last one that it has used.
+#[derive(Debug, Default)]
+pub(crate) struct Groups {
+    all: Vec<ItemGroup>,
+    /// Words in all queues that the eviction scan has not reached.
+    queued_words: usize,
+    /// Words of all live records.
+    live_words: usize,
+    /// Words appended so far. It is the clock by which records of different queues are compared.
+    clock: u64,
+    /// When the rules last changed that say which group a record belongs in.
+    regrouped_at: u64,
+}
+
+/// The queues of one group, and what they hold.
+#[derive(Debug, Default)]
+pub(crate) struct ItemGroup {
+    queues: [Queue; QueueKind::ALL.len()],
+    live_words: usize,
+    stats: NamespaceStats,
+    /// The part of its bytes that is in [`NamespaceUsage`].
+    published_bytes: usize,
+}
+
+/// The bytes of each group in all stripes together. Items are not spread evenly, least of all large
+/// ones, so only this sum can be held against a minimum or a maximum. It is current only for the
+/// namespaces that have one: writes to the others share no cache line for it.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(crate) struct NamespaceUsage([AtomicUsize; 2 * NAMESPACE_IDS]);
+
+impl Groups {
+    #[inline]
+    pub(crate) fn get(&self, id: GroupId) -> Option<&ItemGroup> {
+        self.all.get(id.index())
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, id: GroupId) -> &mut ItemGroup {
+        if id.index() >= self.all.len() {
+            return self.add(id);
+        }
+        &mut self.all[id.index()]
+    }
+
+    #[cold]
+    fn add(&mut self, id: GroupId) -> &mut ItemGroup {
+        self.all.resize_with(id.index() + 1, ItemGroup::default);
+        &mut self.all[id.index()]
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupId, &ItemGroup)> + Clone {
+        self.ids().zip(&self.all)
+    }
+
+    pub(crate) fn ids(&self) -> impl ExactSizeIterator<Item = GroupId> + Clone + use<> {
+        (0..self.all.len()).map(GroupId::at)
+    }
+
+    /// The queues that have a segment.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &Queue> {
+        self.all.iter().flat_map(|group| &group.queues).filter(|queue| queue.len() > 0)
+    }
+
+    /// Notes that any record written so far may now belong in another group.
+    pub(crate) fn note_regrouping(&mut self) {
+        self.clock += 1;
+        self.regrouped_at = self.clock;
+    }
+
+    /// Whether all records of a segment are known to belong in its group.
+    #[inline]
+    pub(crate) fn is_sorted(&self, segment: &Segment) -> bool {
+        segment.opened_at() >= self.regrouped_at
+    }
+
+    #[inline]
+    pub(crate) fn queue(&self, id: QueueId) -> &Queue {
+        static UNUSED: Queue = Queue::EMPTY;
+        self.get(id.group).map_or(&UNUSED, |group| group.queue(id.kind))
+    }
+
+    /// Changes which segments a queue has, or how far it is scanned.
+    #[inline]
+    pub(crate) fn change<R>(&mut self, id: QueueId, change: impl FnOnce(&mut Queue) -> R) -> R {
+        let queue = &mut self.get_mut(id.group).queues[id.kind as usize];
+        let before = queue.words();
+        let result = change(queue);
+        let after = queue.words();
+        self.queued_words = self.queued_words + after - before;
+        result
+    }
+
+    pub(crate) fn extend(&mut self, id: QueueId, segment: NumberedSegment) {
+        segment.1.open(id, self.clock);
+        self.change(id, |queue| queue.extend(segment));
+    }
+
+    /// Takes in a record that was just written at the end of a queue's last segment.
+    #[inline]
+    pub(crate) fn note_appended(&mut self, segment: &Segment, words: usize) {
+        self.clock += words as u64;
+        segment.note_appended(words, self.clock);
+        self.queued_words += words;
+        self.live_words += words;
+        self.get_mut(segment.queue().group).live_words += words;
+    }
+
+    #[inline]
+    pub(crate) fn note_dead(&mut self, segment: &Segment, words: usize) {
+        segment.count_live(-(words as i64));
+        self.live_words -= words;
+        self.get_mut(segment.queue().group).live_words -= words;
+    }
+
+    pub(crate) fn queued_words(&self) -> usize {
+        self.queued_words
+    }
+
+    pub(crate) fn live_words(&self) -> usize {
+        self.live_words
+    }
+
+    /// The bytes of a group's items.
+    pub(crate) fn bytes(&self, id: GroupId) -> usize {
+        self.get(id).map_or(0, ItemGroup::bytes)
+    }
+
+    /// The bytes of both groups of a namespace.
+    pub(crate) fn namespace_bytes(&self, id: GroupId) -> usize {
+        self.bytes(id.own()) + self.bytes(id.spare())
+    }
+}
+
+impl ItemGroup {
+    #[inline]
+    pub(crate) fn queue(&self, kind: QueueKind) -> &Queue {
+        &self.queues[kind as usize]
+    }
+
+    #[inline]
+    pub(crate) fn has_item_segments(&self) -> bool {
+        self.queue(QueueKind::Small).len() + self.queue(QueueKind::Main).len() > 0
+    }
+
+    pub(crate) fn live_words(&self) -> usize {
+        self.live_words
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.stats.bytes as usize
+    }
+
+    pub(crate) fn stats(&self) -> &NamespaceStats {
+        &self.stats
+    }
+
+    #[inline]
+    pub(crate) fn stats_mut(&mut self) -> &mut NamespaceStats {
+        &mut self.stats
+    }
+
+    /// Brings this group's part in the sum of all stripes up to date.
+    pub(crate) fn publish(&mut self, id: GroupId, usage: &NamespaceUsage) {
+        let change = self.bytes().wrapping_sub(self.published_bytes);
+        usage.0[id.index()].fetch_add(change, Ordering::Relaxed);
+        self.published_bytes = self.bytes();
+    }
+}
+
+impl NamespaceUsage {
+    /// The bytes of a group's namespace.
+    #[inline]
+    pub(crate) fn of(&self, group: GroupId) -> usize {
+        self.without_spares(group) + self.0[group.spare().index()].load(Ordering::Relaxed)
+    }
+
+    /// The bytes of a group's namespace, except for the replicas that it can spare.
+    #[inline]
+    pub(crate) fn without_spares(&self, group: GroupId) -> usize {
+        self.0[group.own().index()].load(Ordering::Relaxed)
+    }
+}
+
+impl Default for NamespaceUsage {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| AtomicUsize::new(0)))
+    }
+}

@@ -1,0 +1,663 @@
+//! The records of one stripe: the segments that they are appended to, and the memory that they
+//! take.
+//!
+//! The log does what it is told. What an operation means is up to [`crate::stripe`], and which
+//! records have to make room is up to [`crate::eviction::reclaim`].
+
+pub(crate) mod arena;
+pub(crate) mod group;
+mod pages;
+pub(crate) mod queue;
+pub(crate) mod queue_id;
+pub(crate) mod record;
+
+use crate::eviction::ghost::GhostKeys;
+use crate::index::{BYTES_PER_ITEM, ENTRY_BYTES};
+use crate::log::arena::{
+    Place, SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS, Segment, proportional_segment_words,
+    segment_words,
+};
+use crate::log::group::{Groups, ItemGroup};
+use crate::log::queue::{NumberedSegment, Queue, SparseSegment};
+use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::record::{KeyRoom, NewRecord, Record};
+use crate::namespaces::retention::Retention;
+use crate::replica::digest::DigestEntry;
+use crate::shared::StoreShared;
+use crate::stats::evictions::Evicted;
+use crate::stats::misses::MissReason;
+use crate::stats::{StoreStats, StripeCounters};
+use crate::values::large::SharedValue;
+use ringcached_ring::KeyHash;
+use std::sync::Arc;
+
+/// Part of its segments' size that a stripe reserves in addition (1 / 64): from time to time it
+/// takes one more segment for compaction.
+const COPYING_PART: usize = 64;
+
+/// A stripe with fewer live words than this (64 KiB) uses small segments, of which two may be dead.
+const SMALL_STRIPE_WORDS: usize = 1 << 14;
+
+/// Bytes of the fewest segments that a stripe works with.
+pub(crate) const SEGMENTS_BYTES_MIN: usize = 3 * SEGMENT_BYTES;
+
+/// Missing replicas that a stripe remembers even if it has hardly any, because they are large or all new.
+const SPARE_GHOSTS_MIN: usize = 512;
+
+/// Empty segments kept for later writes; further ones are freed.
+const SPARE_KEPT: usize = 2;
+
+/// The records of a stripe, in their queues of segments.
+///
+/// Every change to a record goes through the log, which keeps the index, the slot digests and the
+/// memory account in step with it.
+#[derive(Debug)]
+pub(crate) struct RecordLog {
+    /// The number of the stripe.
+    stripe: u32,
+    groups: Groups,
+    retention: Arc<Retention>,
+    /// Empty segments for later writes.
+    spare: Vec<NumberedSegment>,
+    /// Bytes of all the stripe's segments.
+    segment_bytes: usize,
+    ghost: GhostKeys,
+    /// The ghost queue of all spare groups, and the number of their items.
+    spare_ghost: GhostKeys,
+    spare_items: usize,
+    /// Bytes of its large values.
+    large_bytes: usize,
+    items: usize,
+    /// Index entries of this stripe: items and tombstones.
+    entries: usize,
+    counts: StripeCounters,
+}
+
+/// The record that an operation has written.
+pub(crate) struct Written {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) word: u32,
+}
+
+/// A live record and its place.
+#[derive(Clone, Copy)]
+pub(crate) struct LiveRecord<'a> {
+    segment: &'a Segment,
+    pub(crate) place: Place,
+    pub(crate) record: Record<'a>,
+    pub(crate) hash: KeyHash,
+}
+
+impl<'a> LiveRecord<'a> {
+    /// The record at this word, unless it is dead.
+    pub(crate) fn at(
+        shared: &StoreShared,
+        number: u32,
+        segment: &'a Segment,
+        word: u32,
+    ) -> Option<Self> {
+        let record = Record::at(segment, word);
+        let place = Place::new(number, word);
+        (!record.is_dead()).then(|| Self { segment, place, record, hash: shared.hash(record) })
+    }
+}
+
+impl RecordLog {
+    pub(crate) fn new(stripe: u32, retention: Arc<Retention>) -> Self {
+        Self {
+            stripe,
+            groups: Groups::default(),
+            retention,
+            spare: Vec::new(),
+            segment_bytes: 0,
+            ghost: GhostKeys::default(),
+            spare_ghost: GhostKeys::default(),
+            spare_items: 0,
+            large_bytes: 0,
+            items: 0,
+            entries: 0,
+            counts: StripeCounters::default(),
+        }
+    }
+
+    pub(crate) fn set_retention(&mut self, shared: &StoreShared, retention: Arc<Retention>) {
+        self.retention = retention;
+        self.groups.note_regrouping();
+        for id in self.groups.ids() {
+            self.groups.get_mut(id).publish(id, &shared.usage);
+        }
+    }
+
+    /// The queue for a key that has no item: the main one if the key was evicted recently.
+    #[inline]
+    pub(crate) fn queue_for_new(&mut self, group: GroupId, hash: KeyHash) -> QueueKind {
+        let ghost = if group.is_spare() { &mut self.spare_ghost } else { &mut self.ghost };
+        if ghost.recall(hash) { QueueKind::Main } else { QueueKind::Small }
+    }
+
+    /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
+    pub(crate) fn note_missing_replica(&mut self, hash: KeyHash) -> bool {
+        let was_ghost = self.spare_ghost.recall(hash);
+        self.spare_ghost.reach(self.spare_items.max(SPARE_GHOSTS_MIN));
+        self.spare_ghost.remember(hash);
+        was_ghost
+    }
+
+    /// The group that a record belongs in. It may be in another one, if the namespaces or the owners of
+    /// its slot have changed since it was written.
+    #[inline]
+    pub(crate) fn home_of(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
+        if self.groups.is_sorted(live.segment) || live.record.is_tombstone() {
+            return live.segment.queue().group;
+        }
+        self.look_up_home(shared, live)
+    }
+
+    #[inline(never)]
+    fn look_up_home(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
+        let flags = live.record.flags();
+        let namespace = self.retention.namespace_of(live.record.key(&mut KeyRoom::new()), flags);
+        self.retention.group_of(namespace, shared.digests.slot(live.hash))
+    }
+
+    /// Adds an item of `bytes` to the account of its group if `sign` is 1, and takes it out if it is -1.
+    #[inline]
+    fn count_item(&mut self, shared: &StoreShared, id: GroupId, sign: i64, bytes: usize) {
+        let group = self.groups.get_mut(id);
+        let stats = group.stats_mut();
+        stats.items = stats.items.wrapping_add_signed(sign);
+        stats.bytes = stats.bytes.wrapping_add_signed(sign * bytes as i64);
+        if id.is_spare() {
+            self.spare_items = self.spare_items.wrapping_add_signed(sign as isize);
+        }
+        if self.retention.quota(id).is_bounded {
+            group.publish(id, &shared.usage);
+        }
+    }
+
+    pub(crate) fn count_refusal(&mut self, group: GroupId) {
+        self.groups.get_mut(group).stats_mut().refused += 1;
+    }
+
+    /// Appends an item to a segment that has room for it, in place of whatever the index has for
+    /// its hash. `present` is where the caller found the key's item, if it has one.
+    #[inline]
+    pub(crate) fn insert_item(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        present: Option<Place>,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Written {
+        // The index knows the present place of the old record: the search for room may have moved
+        // or evicted it. An entry of another key with the same index hash is replaced too.
+        let (written, old) = self.append(shared, hash, segment, new);
+        let entry = DigestEntry::of(new.version, new.recache);
+        // The replaced entry may belong to another key, and so to another slot.
+        let other = old
+            .filter(|_| present.is_none())
+            .and_then(|place| shared.hash_of_replaced(place, hash));
+        match old.and_then(|place| self.retire(shared, place)) {
+            Some(old) => match other.filter(|&other| other != hash) {
+                None => shared.digests.replace(hash, old, entry),
+                Some(other) => {
+                    shared.digests.toggle(other, old);
+                    shared.digests.toggle(hash, entry);
+                }
+            },
+            None => {
+                shared.digests.toggle(hash, entry);
+                self.items += 1;
+            }
+        }
+        // Only now, so that other stripes never see the old and the new item count at once.
+        self.count_item(shared, written.segment.queue().group, 1, new.charge());
+        written
+    }
+
+    /// Appends a tombstone to a segment that has room for it, in place of whatever the index has
+    /// for its hash.
+    pub(crate) fn insert_tombstone(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Written {
+        let (written, old) = self.append(shared, hash, segment, new);
+        // An entry of another key may have been replaced, if both share an index entry.
+        let replaced_hash = old.and_then(|place| shared.hash_of_replaced(place, hash));
+        if let Some(old) = old.and_then(|place| self.retire(shared, place)) {
+            shared.digests.toggle(replaced_hash.unwrap_or(hash), old);
+            self.items -= 1;
+        }
+        written
+    }
+
+    /// Appends a new record of an existing item to a segment that has room for it, and marks the
+    /// old one as dead. Returns none if the item is gone.
+    pub(crate) fn rewrite(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> Option<Place> {
+        // The search for room may have evicted the item itself.
+        shared.index.place(hash)?;
+        let number = segment.0;
+        let group = segment.1.queue().group;
+        let (Written { word, .. }, old) = self.append(shared, hash, segment, new);
+        if let Some((old, segment)) =
+            old.and_then(|old| Some((old, shared.arena.segment(old.segment)?)))
+        {
+            let record = Record::at(&segment, old.word);
+            self.kill(&segment, record);
+            self.count_item(shared, segment.queue().group, -1, record.charge());
+        }
+        self.count_item(shared, group, 1, new.charge());
+        Some(Place::new(number, word))
+    }
+
+    /// Appends a record to a segment that has room for it, and points the index to it. Returns the
+    /// new record, and the previous place of the hash.
+    fn append(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        numbered: NumberedSegment,
+        new: &NewRecord<'_>,
+    ) -> (Written, Option<Place>) {
+        let (number, segment) = numbered;
+        let word = segment.filled();
+        let words = new.words();
+        new.write(&segment.words[word as usize..][..words]);
+        self.groups.note_appended(&segment, words);
+        segment.note_expiry(new.expiry);
+        segment.note_value_len(new.value_len());
+        let old = shared.index.put(hash, Place::new(number, word));
+        self.entries += usize::from(old.is_none());
+        (Written { segment, word }, old)
+    }
+
+    /// Copies a record to the end of a queue. The stripe may exceed its share by one segment for
+    /// this: the segment that the record comes from will soon be free.
+    pub(crate) fn relocate(
+        &mut self,
+        shared: &StoreShared,
+        live: LiveRecord<'_>,
+        queue: QueueId,
+        uses: u32,
+    ) -> bool {
+        let LiveRecord { segment, place, record, hash } = live;
+        // Behind the crawler, a flushed record would outlive the floor of its prefix.
+        if shared.is_dropped(record) {
+            self.remove_expired(shared, hash, place, record);
+            return true;
+        }
+        let words = record.words();
+        if self.queue(queue).tail(words).is_none()
+            && self.extend_queue(shared, queue, words).is_none()
+        {
+            return false;
+        }
+        let Some((to_number, to)) = self.queue(queue).tail(words).cloned() else { return false };
+        let to_word = to.filled();
+        record.copy_to(&to.words[to_word as usize..][..words], uses);
+        self.groups.note_appended(&to, words);
+        to.note_expiry(record.expiry());
+        to.note_value_len(record.value_len());
+        shared.count_moved();
+        let old = shared.index.put(hash, Place::new(to_number, to_word));
+        debug_assert_eq!(old, Some(place), "a live record is in the index");
+        self.kill(segment, record);
+        if segment.queue().group != queue.group {
+            self.count_item(shared, segment.queue().group, -1, record.charge());
+            self.count_item(shared, queue.group, 1, record.charge());
+        }
+        true
+    }
+
+    /// Removes an item or a tombstone.
+    pub(crate) fn remove(&mut self, shared: &StoreShared, hash: KeyHash, place: Place) {
+        if let Some(segment) = shared.arena.segment(place.segment) {
+            self.remove_record(shared, hash, &segment, Record::at(&segment, place.word));
+        }
+    }
+
+    #[inline]
+    fn remove_record(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        segment: &Segment,
+        record: Record<'_>,
+    ) {
+        shared.index.remove(hash);
+        self.entries -= 1;
+        if let Some(entry) = self.retire_record(shared, segment, record) {
+            shared.digests.toggle(hash, entry);
+            self.items -= 1;
+        }
+    }
+
+    /// Removes an expired or flushed record, and counts it.
+    pub(crate) fn remove_expired(
+        &mut self,
+        shared: &StoreShared,
+        hash: KeyHash,
+        place: Place,
+        record: Record<'_>,
+    ) {
+        shared.forget(hash, record);
+        if record.is_tombstone() {
+            return self.remove(shared, hash, place);
+        }
+        if shared.retired.may_cover(record.version())
+            && let Some(cause) = shared.retired_by(record)
+        {
+            shared.retired.count(cause);
+            return self.remove(shared, hash, place);
+        }
+        let is_flushed = shared.is_flushed(record);
+        let reason = if is_flushed { MissReason::Flushed } else { MissReason::Expired };
+        shared.misses.note_removal(hash, reason);
+        self.counts.expired += 1;
+        self.counts.flushed += u64::from(is_flushed);
+        self.counts.expired_unfetched += u64::from(!record.is_fetched());
+        self.remove(shared, hash, place);
+    }
+
+    /// Evicts an item from its queue, and counts it.
+    #[inline]
+    pub(crate) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
+        let LiveRecord { segment, record, hash, .. } = live;
+        if queue.kind == QueueKind::Small && queue.group.is_spare() {
+            self.note_missing_replica(hash);
+        } else if queue.kind == QueueKind::Small {
+            self.ghost.reach(self.items);
+            self.ghost.remember(hash);
+        }
+        self.groups.get_mut(queue.group).stats_mut().evicted += 1;
+        if shared.evictions.is_recording() {
+            let item = shared.stored_item(record);
+            let key = record.key(&mut KeyRoom::new()).bytes().into();
+            let meta = item.meta();
+            let memory = item.memory();
+            shared.evictions.keep(Evicted { key, meta, memory });
+        }
+        shared.forget(hash, record);
+        shared.misses.note_removal(hash, MissReason::Evicted);
+        self.counts.evicted += 1;
+        self.counts.evicted_unfetched += u64::from(!record.is_fetched());
+        self.remove_record(shared, hash, segment, record);
+    }
+
+    /// Marks a record as dead that is no longer in the index, and frees its large value. Returns
+    /// the digest state of the record, unless it was a tombstone.
+    fn retire(&mut self, shared: &StoreShared, place: Place) -> Option<DigestEntry> {
+        let segment = shared.arena.segment(place.segment)?;
+        self.retire_record(shared, &segment, Record::at(&segment, place.word))
+    }
+
+    #[inline]
+    fn retire_record(
+        &mut self,
+        shared: &StoreShared,
+        segment: &Segment,
+        record: Record<'_>,
+    ) -> Option<DigestEntry> {
+        self.kill(segment, record);
+        if let Some(number) = record.large_value() {
+            self.free_large_value(shared, number);
+        }
+        if record.is_tombstone() {
+            return None;
+        }
+        self.count_item(shared, segment.queue().group, -1, record.charge());
+        Some(DigestEntry::of(record.version(), record.lease()))
+    }
+
+    /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
+    #[inline]
+    fn kill(&mut self, segment: &Segment, record: Record<'_>) {
+        record.mark_dead();
+        self.groups.note_dead(segment, record.words());
+    }
+
+    /// Keeps a large value outside the segments. Returns the number by which a record refers to it.
+    pub(crate) fn keep_large_value(&mut self, shared: &StoreShared, value: SharedValue) -> u32 {
+        self.large_bytes += value.memory();
+        let number = shared.large_values.keep(value);
+        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        number
+    }
+
+    pub(crate) fn free_large_value(&mut self, shared: &StoreShared, number: u32) {
+        if let Some(value) = shared.large_values.remove(number) {
+            self.large_bytes -= value.memory();
+            shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        }
+    }
+
+    /// Adds an empty segment with room for a record of this length to a queue. Returns its bytes.
+    pub(crate) fn extend_queue(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+    ) -> Option<usize> {
+        let (number, segment) = self.take_segment(shared, queue, words)?;
+        let bytes = segment.bytes();
+        self.groups.extend(queue, (number, segment));
+        Some(bytes)
+    }
+
+    /// Returns an empty segment with room for a record of this length.
+    fn take_segment(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+    ) -> Option<NumberedSegment> {
+        if self.keep_fitting_spare(shared, queue, words) {
+            return self.spare.pop();
+        }
+        let segment = shared.arena.take(self.stripe, self.next_segment_words(queue, words))?;
+        self.segment_bytes += segment.1.bytes();
+        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        Some(segment)
+    }
+
+    /// Frees empty segments until the next one suits a queue and a record of this length. Returns whether
+    /// there is one.
+    pub(crate) fn keep_fitting_spare(
+        &mut self,
+        shared: &StoreShared,
+        queue: QueueId,
+        words: usize,
+    ) -> bool {
+        while let Some((_, segment)) = self.spare.last() {
+            let wanted = self.next_segment_words(queue, words);
+            if segment.has_room(words) && segment.words.len().abs_diff(wanted) <= wanted / 2 {
+                return true;
+            }
+            self.give_back_spare(shared);
+        }
+        false
+    }
+
+    /// The size of a queue's next segment, whose first record has this length.
+    fn next_segment_words(&self, queue: QueueId, words: usize) -> usize {
+        let live_words = self.groups.get(queue.group).map_or(0, ItemGroup::live_words);
+        if queue.group != GroupId::DEFAULT {
+            return proportional_segment_words(words, live_words);
+        }
+        // A few tombstones should not take a large segment.
+        let has_little = live_words < SMALL_STRIPE_WORDS
+            || queue == QueueId::TOMBSTONES && self.queue(queue).words() < SEGMENT_WORDS;
+        // A segment has to hold several records.
+        if has_little && words <= SMALL_SEGMENT_WORDS / 3 {
+            SMALL_SEGMENT_WORDS
+        } else {
+            segment_words(words)
+        }
+    }
+
+    /// Whether the stripe has so few items that it uses small segments.
+    pub(crate) fn is_small(&self) -> bool {
+        self.live_words() < SMALL_STRIPE_WORDS
+    }
+
+    /// Keeps an emptied segment for later writes, unless they need segments of the other size.
+    pub(crate) fn emptied(&mut self, shared: &StoreShared, numbered: NumberedSegment) {
+        let (number, segment) = numbered;
+        segment.clear();
+        let small = segment.words.len() == SMALL_SEGMENT_WORDS;
+        self.spare.push((number, segment));
+        if small != self.is_small() {
+            self.give_back_spare(shared);
+        }
+    }
+
+    /// Frees one empty segment. Returns whether there was one.
+    pub(crate) fn give_back_spare(&mut self, shared: &StoreShared) -> bool {
+        match self.spare.pop() {
+            Some((number, segment)) => {
+                self.segment_bytes -= segment.bytes();
+                shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+                drop(segment);
+                shared.arena.give_back(number);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Frees segments without live records, except for a few that will be needed soon.
+    pub(crate) fn drop_empty(&mut self, shared: &StoreShared) {
+        for group in self.groups.ids() {
+            if self.groups.get_mut(group).live_words() > 0 {
+                continue;
+            }
+            for kind in QueueKind::ALL {
+                while let Some(segment) = self.groups.change(group.queue(kind), Queue::take_first) {
+                    self.emptied(shared, segment);
+                }
+            }
+        }
+        let mut empty = Vec::new();
+        self.groups.queues().for_each(|queue| queue.find_sparse(1, &mut empty));
+        for sparse in empty {
+            if let Some(segment) = self.take_sparse(sparse) {
+                self.emptied(shared, segment);
+            }
+        }
+        while self.spare.len() > SPARE_KEPT || self.is_over(shared) {
+            if !self.give_back_spare(shared) {
+                return;
+            }
+        }
+    }
+
+    /// Whether the stripe's segments exceed its share, as happens after the limit was lowered.
+    pub(crate) fn is_over(&self, shared: &StoreShared) -> bool {
+        self.has_more_than_share(shared, 0) && self.segment_bytes > SEGMENTS_BYTES_MIN
+    }
+
+    /// Whether memory is over its limit, and this stripe more than `bytes` above its share.
+    pub(crate) fn has_more_than_share(&self, shared: &StoreShared, bytes: usize) -> bool {
+        shared.memory.is_over(0) && self.claimed_bytes() > shared.memory.share() + bytes
+    }
+
+    /// Bytes of the stripe's segments, large values and remembered keys.
+    fn memory(&self) -> usize {
+        self.segment_bytes + self.large_bytes + self.ghost.bytes() + self.spare_ghost.bytes()
+    }
+
+    /// Bytes of the store's memory that count as this stripe's: its own, its entries in the index,
+    /// and a reserve for compaction.
+    pub(crate) fn claimed_bytes(&self) -> usize {
+        self.memory() + self.segment_bytes / COPYING_PART + self.entries * ENTRY_BYTES
+    }
+
+    pub(crate) fn stripe(&self) -> u32 {
+        self.stripe
+    }
+
+    pub(crate) fn segment_bytes(&self) -> usize {
+        self.segment_bytes
+    }
+
+    pub(crate) fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    pub(crate) fn live_words(&self) -> usize {
+        self.groups.live_words()
+    }
+
+    /// Words in all queues that the eviction scan has not reached.
+    pub(crate) fn queued_words(&self) -> usize {
+        self.groups.queued_words()
+    }
+
+    /// Whether an empty segment is ready for use.
+    pub(crate) fn has_spare(&self) -> bool {
+        !self.spare.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn queue(&self, queue: QueueId) -> &Queue {
+        self.groups.queue(queue)
+    }
+
+    /// Advances the eviction scan of a queue to this word of its first segment.
+    #[inline]
+    pub(crate) fn advance_scan(&mut self, shared: &StoreShared, queue: QueueId, word: u32) {
+        if let Some(segment) = self.groups.change(queue, |queue| queue.advance_to(word)) {
+            self.emptied(shared, segment);
+        }
+    }
+
+    /// Takes a segment out of its queue, unless the eviction scan has reached it.
+    pub(crate) fn take_sparse(&mut self, sparse: SparseSegment) -> Option<NumberedSegment> {
+        self.groups.change(sparse.queue(), |queue| queue.take_sparse(sparse))
+    }
+
+    #[inline]
+    pub(crate) fn groups(&self) -> &Groups {
+        &self.groups
+    }
+
+    #[inline]
+    pub(crate) fn retention(&self) -> &Retention {
+        &self.retention
+    }
+
+    #[inline]
+    pub(crate) fn counts_mut(&mut self) -> &mut StripeCounters {
+        &mut self.counts
+    }
+
+    /// Adds the log's sizes and counters to the statistics of the store.
+    pub(crate) fn add_to(&self, figures: &mut StoreStats) {
+        let counts = &self.counts;
+        let item_bytes = self.live_words() * 4 + self.large_bytes + self.items * BYTES_PER_ITEM;
+        let queued: usize = self.groups.queues().map(Queue::len).sum();
+        figures.items += self.items as u64;
+        figures.total_items += counts.total;
+        figures.bytes += item_bytes as u64;
+        figures.memory += self.memory() as u64;
+        figures.segments += (queued + self.spare.len()) as u64;
+        figures.evicted += counts.evicted;
+        figures.evicted_unfetched += counts.evicted_unfetched;
+        figures.expired += counts.expired;
+        figures.expired_unfetched += counts.expired_unfetched;
+        figures.looked_at += counts.checked;
+        figures.crawled += counts.crawled;
+        figures.reads_expired += counts.reads_expired;
+        figures.reads_flushed += counts.reads_flushed;
+    }
+}

@@ -1,0 +1,148 @@
+//! A queue of segments. Records are appended to the last segment, and considered for eviction at
+//! the first, oldest first.
+
+use crate::log::arena::{SEGMENT_WORDS, Segment};
+use crate::log::queue_id::QueueId;
+use crate::log::record::Record;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A segment and its number.
+pub(crate) type NumberedSegment = (u32, Arc<Segment>);
+
+/// One of a stripe's queues.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    segments: VecDeque<NumberedSegment>,
+    /// Words of all segments.
+    size: usize,
+    /// The word in the first segment where the eviction scan continues.
+    cursor: u32,
+}
+
+/// A segment that had few live records when it was found. It may have been evicted since.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SparseSegment {
+    queue: QueueId,
+    number: u32,
+    generation: u32,
+    fullness: u32,
+}
+
+impl SparseSegment {
+    pub(crate) fn queue(&self) -> QueueId {
+        self.queue
+    }
+
+    /// Its live words, scaled to a segment of [`SEGMENT_WORDS`].
+    pub(crate) fn fullness(&self) -> u32 {
+        self.fullness
+    }
+}
+
+impl Queue {
+    pub(crate) const EMPTY: Self = Self { segments: VecDeque::new(), size: 0, cursor: 0 };
+
+    pub(crate) fn len(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Words written that were not scanned yet.
+    pub(crate) fn words(&self) -> usize {
+        let Some((_, last)) = self.segments.back() else { return 0 };
+        self.size - last.words.len() + last.filled() as usize - self.cursor as usize
+    }
+
+    /// The last segment, if it has room for a record of this length.
+    #[inline]
+    pub(crate) fn tail(&self, words: usize) -> Option<&NumberedSegment> {
+        let last = self.segments.back()?;
+        last.1.has_room(words).then_some(last)
+    }
+
+    pub(crate) fn extend(&mut self, segment: NumberedSegment) {
+        self.size += segment.1.words.len();
+        self.segments.push_back(segment);
+    }
+
+    /// The first segment, and the word at which the scan continues.
+    #[inline]
+    pub(crate) fn front(&self) -> Option<(NumberedSegment, u32)> {
+        Some((self.segments.front()?.clone(), self.cursor))
+    }
+
+    /// Words of the first segment that were not scanned yet.
+    #[inline]
+    pub(crate) fn front_words(&self) -> usize {
+        self.segments.front().map_or(0, |(_, segment)| (segment.filled() - self.cursor) as usize)
+    }
+
+    /// Advances the scan to this word of the first segment, and takes the segment out if that is its end.
+    #[inline]
+    pub(crate) fn advance_to(&mut self, word: u32) -> Option<NumberedSegment> {
+        self.cursor = word;
+        if self.front_words() == 0 { self.take_first() } else { None }
+    }
+
+    /// Takes out the first segment, which must have no live records.
+    pub(crate) fn take_first(&mut self) -> Option<NumberedSegment> {
+        let first = self.segments.pop_front()?;
+        debug_assert_eq!(first.1.live(), 0, "a live record was passed over");
+        self.cursor = 0;
+        self.size -= first.1.words.len();
+        Some(first)
+    }
+
+    /// Adds the segments whose [fullness](SparseSegment::fullness) is less than `below`. One without dead
+    /// records is left out: its copy might be no fuller, and would be compacted again without end.
+    pub(crate) fn find_sparse(&self, below: u32, found: &mut Vec<SparseSegment>) {
+        self.segments.range(self.removable()).for_each(|(number, segment)| {
+            let scaled = segment.live() as usize * SEGMENT_WORDS;
+            if scaled < below as usize * segment.words.len()
+                && segment.live() < segment.filled().max(1)
+            {
+                found.push(SparseSegment {
+                    queue: segment.queue(),
+                    number: *number,
+                    generation: segment.generation.load(Ordering::Relaxed),
+                    fullness: (scaled / segment.words.len()) as u32,
+                });
+            }
+        });
+    }
+
+    /// Takes out a segment, unless the scan has reached it since it was found.
+    pub(crate) fn take_sparse(&mut self, sparse: SparseSegment) -> Option<NumberedSegment> {
+        let at = self.segments.iter().position(|(number, _)| *number == sparse.number)?;
+        let generation = self.segments[at].1.generation.load(Ordering::Relaxed);
+        if generation != sparse.generation || !self.removable().contains(&at) {
+            return None;
+        }
+        let segment = self.segments.remove(at)?;
+        self.size -= segment.1.words.len();
+        Some(segment)
+    }
+
+    /// All segments but the last, which is being filled, and the first while it is being scanned.
+    fn removable(&self) -> Range<usize> {
+        let last = self.segments.len().saturating_sub(1);
+        usize::from(self.cursor > 0).min(last)..last
+    }
+
+    /// About when the record was appended that is this many words ahead of the scan, or the last one of the
+    /// first segment if that comes sooner.
+    #[inline]
+    pub(crate) fn appended_at(&self, words_ahead: usize) -> Option<u64> {
+        let (_, segment) = self.segments.front()?;
+        Some(segment.appended_at(self.cursor + words_ahead.min(self.front_words()) as u32))
+    }
+
+    /// Whether the scan can take a step without coming to a record that `is_needed`.
+    pub(crate) fn has_free_step(&self, is_needed: impl FnOnce(Record<'_>) -> bool) -> bool {
+        self.segments.front().is_some_and(|(_, segment)| {
+            self.cursor >= segment.filled() || !is_needed(Record::at(segment, self.cursor))
+        })
+    }
+}

@@ -1,0 +1,437 @@
+//! The layout of an item in a segment.
+//!
+//! | words | contents |
+//! |---|---|
+//! | 1 | shape: lengths of key and value, optional words, lease state, dead, tombstone |
+//! | 1 | access: second of the last use, whether it was ever read, recent uses |
+//! | 2 | version |
+//! | 0 or 1 | expiry, if it has one |
+//! | 0 or 1 | client flags, if not 0 |
+//! | 0 or 2 | CAS token, if the client chose one |
+//! | 0 or 2 | number and length of the value, if it is a large one |
+//! | … | key, padded to a word |
+//! | … | value, padded to a word, unless it is a large one |
+
+use crate::index::ENTRY_BYTES;
+use crate::log::arena::Segment;
+use crate::values::pool::memory_of;
+use ringcached_protocol::item::{Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, Version};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+const KEY_LEN: u32 = 0xff;
+const VALUE_SHIFT: u32 = 8;
+const VALUE_LEN: u32 = 0xffff;
+const HAS_EXPIRY: u32 = 1 << 24;
+const HAS_FLAGS: u32 = 1 << 25;
+const HAS_CAS: u32 = 1 << 26;
+const LARGE: u32 = 1 << 27;
+const STALE: u32 = 1 << 28;
+const WON: u32 = 1 << 29;
+const DEAD: u32 = 1 << 30;
+const TOMBSTONE: u32 = 1 << 31;
+
+const USES: u32 = 0b11;
+/// The highest use count of a record.
+pub(crate) const USES_MAX: u32 = USES;
+const FETCHED: u32 = 0b100;
+const SECOND_SHIFT: u32 = 3;
+
+/// Maximum bytes of a value that is stored inline, in its record. A longer, large value has its own
+/// allocation and is sent without a copy.
+pub const INLINE_VALUE_BYTES_MAX: usize = VALUE_LEN as usize;
+
+const HEAD_WORDS: usize = 4;
+/// A segment has to hold several of the longest records.
+const _: () = assert!(
+    HEAD_WORDS + 5 + KEY_BYTES_MAX.div_ceil(4) + INLINE_VALUE_BYTES_MAX.div_ceil(4)
+        <= crate::log::arena::SEGMENT_WORDS / 3
+);
+
+/// Where the value of a record is stored.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Payload<'a> {
+    Inline(&'a [u8]),
+    /// A large value, stored outside the segments.
+    Large {
+        number: u32,
+        len: usize,
+    },
+}
+
+/// The contents of a record to be written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NewRecord<'a> {
+    pub(crate) key: Key<'a>,
+    pub(crate) version: Version,
+    pub(crate) expiry: Expiry,
+    pub(crate) flags: u32,
+    pub(crate) cas: Option<u64>,
+    pub(crate) recache: RecacheState,
+    pub(crate) payload: Payload<'a>,
+    /// Whether the record is a tombstone, left by a delete.
+    pub(crate) tombstone: bool,
+    /// The second of the write, counted from the store's first second.
+    pub(crate) second: u32,
+    /// Recent uses of the item that this record replaces.
+    pub(crate) uses: u32,
+    /// Whether the item counts as read: an update in place inherits it from the old record.
+    pub(crate) fetched: bool,
+}
+
+impl NewRecord<'_> {
+    /// Length of the record in words.
+    #[inline]
+    pub(crate) fn words(&self) -> usize {
+        let value = match self.payload {
+            Payload::Inline(value) => value.len(),
+            Payload::Large { .. } => 0,
+        };
+        body_start(self.shape()) + self.key.bytes().len().div_ceil(4) + value.div_ceil(4)
+    }
+
+    fn shape(&self) -> u32 {
+        let (value_len, large) = match self.payload {
+            Payload::Inline(value) => (value.len() as u32, 0),
+            Payload::Large { .. } => (0, LARGE),
+        };
+        let set = |bit: u32, on: bool| if on { bit } else { 0 };
+        self.key.bytes().len() as u32
+            | value_len << VALUE_SHIFT
+            | large
+            | set(HAS_EXPIRY, self.expiry != Expiry::Never)
+            | set(HAS_FLAGS, self.flags != 0)
+            | set(HAS_CAS, self.cas.is_some())
+            | set(STALE, self.recache.stale)
+            | set(WON, self.recache.won)
+            | set(TOMBSTONE, self.tombstone)
+    }
+
+    /// The bytes that the item counts towards its namespace.
+    #[inline]
+    pub(crate) fn charge(&self) -> usize {
+        charge(self.words(), self.value_len())
+    }
+
+    /// Whether the value is a large one, stored outside the segments.
+    pub(crate) fn is_large(&self) -> bool {
+        matches!(self.payload, Payload::Large { .. })
+    }
+
+    /// Length of the value in bytes.
+    pub(crate) fn value_len(&self) -> usize {
+        match self.payload {
+            Payload::Inline(value) => value.len(),
+            Payload::Large { len, .. } => len,
+        }
+    }
+
+    /// Writes the record. No other thread may read the words at that time.
+    pub(crate) fn write(&self, words: &[AtomicU32]) {
+        let shape = self.shape();
+        let mut at = 0;
+        let mut put = |word: u32| {
+            words[at].store(word, Ordering::Relaxed);
+            at += 1;
+        };
+        put(shape);
+        let fetched = if self.fetched { FETCHED } else { 0 };
+        put(self.second << SECOND_SHIFT | fetched | self.uses);
+        put(self.version.0 as u32);
+        put((self.version.0 >> 32) as u32);
+        if shape & HAS_EXPIRY != 0 {
+            put(self.expiry.to_word());
+        }
+        if shape & HAS_FLAGS != 0 {
+            put(self.flags);
+        }
+        if let Some(cas) = self.cas {
+            put(cas as u32);
+            put((cas >> 32) as u32);
+        }
+        if let Payload::Large { number, len } = self.payload {
+            put(number);
+            put(len as u32);
+        }
+        at += put_bytes(&words[at..], self.key.bytes());
+        if let Payload::Inline(value) = self.payload {
+            put_bytes(&words[at..], value);
+        }
+    }
+}
+
+#[inline]
+fn charge(words: usize, value_len: usize) -> usize {
+    let large_value = if value_len > INLINE_VALUE_BYTES_MAX { memory_of(value_len) } else { 0 };
+    4 * words + ENTRY_BYTES + large_value
+}
+
+#[inline]
+fn body_start(shape: u32) -> usize {
+    // By the four bits from `HAS_EXPIRY` up, which add 1, 1, 2 and 2 words.
+    const OPTIONAL_WORDS: [u8; 16] = [0, 1, 1, 2, 2, 3, 3, 4, 2, 3, 3, 4, 4, 5, 5, 6];
+    HEAD_WORDS + usize::from(OPTIONAL_WORDS[(shape / HAS_EXPIRY) as usize % 16])
+}
+
+/// Writes bytes into words and pads the last word with zeros. Returns the number of words.
+#[inline]
+fn put_bytes(words: &[AtomicU32], bytes: &[u8]) -> usize {
+    let (whole, rest) = bytes.as_chunks::<4>();
+    let (words, after) = words.split_at(whole.len());
+    let put = |(word, bytes): (&AtomicU32, &[u8; 4])| {
+        word.store(u32::from_le_bytes(*bytes), Ordering::Relaxed);
+    };
+    // Atomic stores are not vectorised, but a block of them is at least unrolled.
+    let (word_blocks, last_words) = words.as_chunks::<8>();
+    let (byte_blocks, last_bytes) = whole.as_chunks::<8>();
+    for (words, bytes) in word_blocks.iter().zip(byte_blocks) {
+        words.iter().zip(bytes).for_each(put);
+    }
+    last_words.iter().zip(last_bytes).for_each(put);
+    if rest.is_empty() {
+        return whole.len();
+    }
+    after[0].store(last_word(rest), Ordering::Relaxed);
+    whole.len() + 1
+}
+
+#[inline]
+fn last_word(rest: &[u8]) -> u32 {
+    rest.iter().rev().fold(0, |word, &byte| word << 8 | u32::from(byte))
+}
+
+/// A record in a segment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record<'a> {
+    /// The words from the start of the record to the end of the segment.
+    words: &'a [AtomicU32],
+    shape: u32,
+}
+
+impl<'a> Record<'a> {
+    #[inline]
+    pub(crate) fn at(segment: &'a Segment, word: u32) -> Self {
+        let words = &segment.words[word as usize..];
+        Self { words, shape: words[0].load(Ordering::Relaxed) }
+    }
+
+    #[inline]
+    fn word(&self, index: usize) -> u32 {
+        self.words[index].load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    fn key_len(&self) -> usize {
+        (self.shape & KEY_LEN) as usize
+    }
+
+    #[inline]
+    fn inline_len(&self) -> usize {
+        (self.shape >> VALUE_SHIFT & VALUE_LEN) as usize
+    }
+
+    /// Length of the record in words.
+    #[inline]
+    pub(crate) fn words(&self) -> usize {
+        body_start(self.shape) + self.key_len().div_ceil(4) + self.inline_len().div_ceil(4)
+    }
+
+    /// The bytes that the item counts towards its namespace.
+    #[inline]
+    pub(crate) fn charge(&self) -> usize {
+        charge(self.words(), self.value_len())
+    }
+
+    #[inline]
+    pub(crate) fn is_dead(&self) -> bool {
+        self.shape & DEAD != 0
+    }
+
+    /// Whether the record is a tombstone, left by a delete.
+    #[inline]
+    pub(crate) fn is_tombstone(&self) -> bool {
+        self.shape & TOMBSTONE != 0
+    }
+
+    /// Marks the record as dead. Only the owning stripe changes this word, so no update can be
+    /// lost.
+    pub(crate) fn mark_dead(&self) {
+        self.words[0].store(self.shape | DEAD, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn has_key(&self, key: Key<'_>) -> bool {
+        let bytes = key.bytes();
+        if bytes.len() != self.key_len() {
+            return false;
+        }
+        let start = body_start(self.shape);
+        let (whole, rest) = bytes.as_chunks::<4>();
+        let words = &self.words[start..];
+        let same = whole
+            .iter()
+            .zip(words)
+            .all(|(bytes, word)| u32::from_le_bytes(*bytes) == word.load(Ordering::Relaxed));
+        same && (rest.is_empty() || words[whole.len()].load(Ordering::Relaxed) == last_word(rest))
+    }
+
+    /// Copies the key into `room` and returns it.
+    pub(crate) fn key<'k>(&self, room: &'k mut KeyRoom) -> Key<'k> {
+        let start = body_start(self.shape);
+        let len = self.key_len();
+        let words = &self.words[start..start + len.div_ceil(4)];
+        for (bytes, word) in room.0.as_chunks_mut::<4>().0.iter_mut().zip(words) {
+            *bytes = word.load(Ordering::Relaxed).to_le_bytes();
+        }
+        Key::new(&room.0[..len]).expect("only checked keys are written")
+    }
+
+    #[inline]
+    pub(crate) fn version(&self) -> Version {
+        Version(u64::from(self.word(2)) | u64::from(self.word(3)) << 32)
+    }
+
+    #[inline]
+    pub(crate) fn expiry(&self) -> Expiry {
+        match self.shape & HAS_EXPIRY {
+            0 => Expiry::Never,
+            _ => Expiry::from_word(self.word(HEAD_WORDS)),
+        }
+    }
+
+    /// Changes the expiry. Returns false if the record has no word for one.
+    pub(crate) fn set_expiry(&self, expiry: Expiry) -> bool {
+        if self.shape & HAS_EXPIRY == 0 {
+            return expiry == Expiry::Never;
+        }
+        self.words[HEAD_WORDS].store(expiry.to_word(), Ordering::Relaxed);
+        true
+    }
+
+    /// Changes the lease state.
+    pub(crate) fn set_lease(&mut self, lease: RecacheState) {
+        let set = |bit: u32, on: bool| if on { bit } else { 0 };
+        self.shape &= !(STALE | WON);
+        self.shape |= set(STALE, lease.stale) | set(WON, lease.won);
+        self.words[0].store(self.shape, Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn lease(&self) -> RecacheState {
+        RecacheState { stale: self.shape & STALE != 0, won: self.shape & WON != 0 }
+    }
+
+    #[inline]
+    pub(crate) fn flags(&self) -> u32 {
+        match self.shape & HAS_FLAGS {
+            0 => 0,
+            _ => self.word(HEAD_WORDS + (self.shape & HAS_EXPIRY != 0) as usize),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn own_cas(&self) -> Option<u64> {
+        let at = body_start(self.shape & (HAS_EXPIRY | HAS_FLAGS));
+        (self.shape & HAS_CAS != 0)
+            .then(|| u64::from(self.word(at)) | u64::from(self.word(at + 1)) << 32)
+    }
+
+    /// The number of the value, if it is a large one.
+    #[inline]
+    pub(crate) fn large_value(&self) -> Option<u32> {
+        (self.shape & LARGE != 0).then(|| self.word(body_start(self.shape) - 2))
+    }
+
+    /// The item's metadata. Access times in the record count seconds from `epoch_s`.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    pub(crate) fn meta(&self, epoch_s: u32) -> Meta {
+        let version = self.version();
+        let access = self.word(1);
+        Meta {
+            flags: self.flags(),
+            expiry: self.expiry(),
+            version,
+            cas: self.own_cas().unwrap_or(version.0),
+            recache: self.lease(),
+            fetched: access & FETCHED != 0,
+            accessed_s: epoch_s.saturating_add(access >> SECOND_SHIFT),
+        }
+    }
+
+    /// Length of the value in bytes.
+    #[inline]
+    pub(crate) fn value_len(&self) -> usize {
+        match self.shape & LARGE {
+            0 => self.inline_len(),
+            _ => self.word(body_start(self.shape) - 1) as usize,
+        }
+    }
+
+    /// Appends a value that is stored in the record to `out`.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    pub(crate) fn append_value(&self, out: &mut Vec<u8>) {
+        let start = body_start(self.shape) + self.key_len().div_ceil(4);
+        let len = self.inline_len();
+        let words = &self.words[start..start + len.div_ceil(4)];
+        let end = out.len() + len;
+        out.reserve(words.len() * 4);
+        let (blocks, rest) = words.as_chunks::<8>();
+        for block in blocks {
+            let bytes: [[u8; 4]; 8] =
+                std::array::from_fn(|at| block[at].load(Ordering::Relaxed).to_le_bytes());
+            out.extend_from_slice(bytes.as_flattened());
+        }
+        for word in rest {
+            out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes());
+        }
+        out.truncate(end);
+    }
+
+    /// Recent uses, at most [`USES_MAX`].
+    #[inline]
+    pub(crate) fn uses(&self) -> u32 {
+        self.word(1) & USES
+    }
+
+    pub(crate) fn is_fetched(&self) -> bool {
+        self.word(1) & FETCHED != 0
+    }
+
+    /// Counts a read. Returns whether it is the first one in this second or since the last write.
+    /// Two reads at the same time may count as one: the number only influences eviction.
+    #[inline]
+    pub(crate) fn note_read(&self, second: u32) -> bool {
+        let old = self.word(1);
+        let uses = (old & USES).saturating_add(1).min(USES);
+        let new = second << SECOND_SHIFT | FETCHED | uses;
+        if new != old {
+            self.words[1].store(new, Ordering::Relaxed);
+        }
+        (new ^ old) & !USES != 0
+    }
+
+    /// Copies the record to other words, with a new use count.
+    pub(crate) fn copy_to(&self, to: &[AtomicU32], uses: u32) {
+        let copy = |(to, from): (&AtomicU32, &AtomicU32)| {
+            to.store(from.load(Ordering::Relaxed), Ordering::Relaxed);
+        };
+        let (to_blocks, to_rest) = to[..self.words()].as_chunks::<16>();
+        let (blocks, rest) = self.words[..self.words()].as_chunks::<16>();
+        for (to, from) in to_blocks.iter().zip(blocks) {
+            to.iter().zip(from).for_each(copy);
+        }
+        to_rest.iter().zip(rest).for_each(copy);
+        let access = self.word(1) & !USES | uses;
+        to[1].store(access, Ordering::Relaxed);
+    }
+}
+
+/// A buffer for the longest key, in whole words.
+pub(crate) struct KeyRoom([u8; KEY_BYTES_MAX.next_multiple_of(4)]);
+
+impl KeyRoom {
+    pub(crate) fn new() -> Self {
+        Self([0; KEY_BYTES_MAX.next_multiple_of(4)])
+    }
+}

@@ -1,0 +1,117 @@
+//! Tells a store its namespaces, and keeps each of them within its maximum across all stripes.
+
+pub(crate) mod retention;
+
+use crate::eviction::trim::Trim;
+use crate::log::queue_id::GroupId;
+use crate::namespaces::retention::Retention;
+use crate::state::{Store, lock};
+use crate::stats::NamespaceStats;
+use ringcached_namespace::{Copies, NAMESPACE_IDS, NamespaceId, NamespaceTable};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
+use std::sync::Arc;
+
+/// The bytes of a namespace that one step of the crawler evicts, after its maximum was lowered.
+const TRIM_STEP_BYTES: usize = 256 << 10;
+
+impl Store {
+    /// Applies these namespaces from now on. Items that are already stored have the protection of their
+    /// new namespace at once, and count towards it when the crawler has reached them.
+    pub fn set_namespaces(&self, table: &NamespaceTable) {
+        let is_change = self.retention.locked().table().list() != table.list();
+        self.change_retention(Some(table), None);
+        if is_change {
+            self.crawler.locked().regroup_all();
+        }
+    }
+
+    /// The namespaces that apply now.
+    #[must_use]
+    pub fn namespaces(&self) -> NamespaceTable {
+        self.retention.locked().table().clone()
+    }
+
+    /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
+    /// that do not ask for all copies, and only for the order of eviction.
+    pub fn set_replica_slots(&self, slots: Arc<[bool]>) {
+        if slots != self.retention.locked().replica_slots() {
+            self.change_retention(None, Some(slots));
+            self.crawler.locked().regroup_all();
+        }
+    }
+
+    /// Gives all stripes the rules for the present memory limit, with whatever else has changed.
+    pub(crate) fn change_retention(
+        &self,
+        table: Option<&NamespaceTable>,
+        slots: Option<Arc<[bool]>>,
+    ) {
+        let mut retention = self.retention.locked();
+        let table = table.unwrap_or(retention.table()).clone();
+        let slots = slots.unwrap_or(retention.replica_slots());
+        *retention = Arc::new(Retention::new(table, slots, self.shared.memory.limit() as u64));
+        for stripe in &self.stripes {
+            lock(stripe).log_mut().set_retention(&self.shared, Arc::clone(&retention));
+        }
+    }
+
+    /// The statistics of each namespace with its locks, by the index of its number.
+    #[must_use]
+    pub fn namespace_stats(&self) -> [NamespaceStats; NAMESPACE_IDS] {
+        let mut all = [NamespaceStats::default(); NAMESPACE_IDS];
+        for stripe in &self.stripes {
+            // Each number has two groups.
+            let ids = NamespaceId::all().flat_map(|id| [id.namespace(); 2]);
+            for (id, (_, group)) in ids.zip(lock(stripe).log_mut().groups().iter()) {
+                all[id.index()].add(group.stats());
+            }
+        }
+        all
+    }
+
+    /// Of items that were read elsewhere and are missing here, keeps those that deserve a hot replica:
+    /// they were reported or evicted only a short while ago.
+    pub(crate) fn retain_worth_refilling(&self, missing: &mut Vec<KeyHash>) {
+        let retention = Arc::clone(&self.retention.locked());
+        missing.retain(|&hash| {
+            retention.table().has_copies(Copies::Hot)
+                && retention.is_replica_of(self.shared.digests.slot(hash))
+                && self.stripe(hash).log_mut().note_missing_replica(hash)
+        });
+    }
+
+    /// Evicts from the other stripes what a write of `bytes` has taken beyond its namespace's maximum.
+    #[cold]
+    pub(crate) fn trim_others(&self, stripe: u32, group: GroupId, bytes: usize, now: Timestamp) {
+        let (before, after) = self.stripes.split_at(stripe as usize);
+        let trim = Trim::after_write(group, bytes);
+        for other in after[1..].iter().chain(before) {
+            if trim.run(lock(other).log_mut(), &self.shared, now).is_enough {
+                return;
+            }
+        }
+    }
+
+    /// Evicts some of what exceeds a lowered maximum. Returns the number of records it looked at.
+    pub(crate) fn trim_excess(&self, now: Timestamp, records_max: u64) -> u64 {
+        let retention = Arc::clone(&self.retention.locked());
+        let mut looked_at = 0;
+        for group in retention.over_max(&self.shared.usage) {
+            let bytes = TRIM_STEP_BYTES.min(retention.quota(group).max.unwrap_or(0) / 4);
+            let trim = Trim::after_write(group, bytes);
+            let mut before = u64::MAX;
+            while looked_at != before {
+                before = looked_at;
+                for stripe in &self.stripes {
+                    looked_at += trim.run(lock(stripe).log_mut(), &self.shared, now).looked_at;
+                    if looked_at >= records_max {
+                        return looked_at;
+                    }
+                }
+            }
+        }
+        looked_at
+    }
+}

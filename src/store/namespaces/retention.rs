@@ -1,0 +1,138 @@
+//! What the namespaces mean for one store: which group an item belongs in, and what that may keep.
+
+use crate::log::group::NamespaceUsage;
+use crate::log::queue_id::GroupId;
+use ringcached_namespace::{
+    Copies, HOT_REPLICA_PERCENT, NAMESPACE_IDS, NamespaceId, NamespaceTable, WhenFull,
+};
+use ringcached_protocol::item::{Expiry, Key, Timestamp};
+use std::sync::Arc;
+
+/// Copies may exceed the maximum of a namespace that refuses writes by this part (1 / 4). Nodes fill up at
+/// slightly different times, and a write that its primary has accepted should not fail at a replica.
+const COPY_TOLERANCE_PART: usize = 4;
+
+/// The part of the memory by which concurrent writes may overshoot a maximum (1 / 32).
+const OVERSHOOT_PART: usize = 32;
+
+/// The rules by which a store keeps its items. They are replaced, never changed.
+#[derive(Debug)]
+pub(crate) struct Retention {
+    table: NamespaceTable,
+    /// For each slot, whether another node is its primary and is going to stay so.
+    replica_slots: Arc<[bool]>,
+    quotas: [Quota; NAMESPACE_IDS],
+}
+
+/// The memory of one namespace in this store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Quota {
+    pub(crate) min: usize,
+    pub(crate) max: Option<usize>,
+    /// Whether there is a minimum or a maximum.
+    pub(crate) is_bounded: bool,
+    pub(crate) when_full: WhenFull,
+    /// How far beyond its maximum a namespace that refuses writes is still protected. This covers copies
+    /// and concurrent writes. Any more is from before the maximum was set, and must not crowd out others.
+    refusal_margin: usize,
+    /// How much of the namespace may be spare replicas when room is needed.
+    pub(crate) spare_percent: usize,
+}
+
+impl Quota {
+    /// The maximum for writes that another node has already accepted.
+    pub(crate) fn max_with_copies(&self) -> usize {
+        self.max.map_or(usize::MAX, |max| max.saturating_add(max / COPY_TOLERANCE_PART))
+    }
+}
+
+impl Retention {
+    pub(crate) fn new(
+        table: NamespaceTable,
+        replica_slots: Arc<[bool]>,
+        memory_bytes: u64,
+    ) -> Self {
+        let mut quotas = [Quota::default(); NAMESPACE_IDS];
+        for id in table.iter().flat_map(|(id, _)| [id, id.locks()]) {
+            let bounds = table.bounds(id, memory_bytes);
+            let policy = table.policy(id);
+            let min = bounds.min as usize;
+            let max = bounds.max.map(|max| max as usize);
+            quotas[id.index()] = Quota {
+                min,
+                max,
+                is_bounded: min > 0 || max.is_some(),
+                when_full: policy.when_full,
+                refusal_margin: min / COPY_TOLERANCE_PART + memory_bytes as usize / OVERSHOOT_PART,
+                spare_percent: if policy.copies == Copies::Hot {
+                    HOT_REPLICA_PERCENT as usize
+                } else {
+                    0
+                },
+            };
+        }
+        Self { table, replica_slots, quotas }
+    }
+
+    pub(crate) fn table(&self) -> &NamespaceTable {
+        &self.table
+    }
+
+    pub(crate) fn replica_slots(&self) -> Arc<[bool]> {
+        Arc::clone(&self.replica_slots)
+    }
+
+    #[inline]
+    pub(crate) fn is_replica_of(&self, slot: usize) -> bool {
+        self.replica_slots.get(slot) == Some(&true)
+    }
+
+    #[inline]
+    pub(crate) fn namespace_of(&self, key: Key<'_>, flags: u32) -> NamespaceId {
+        self.table.of_item(key.bytes(), flags)
+    }
+
+    /// The group of an item.
+    #[inline]
+    pub(crate) fn group_of(&self, namespace: NamespaceId, slot: usize) -> GroupId {
+        let is_spare =
+            self.is_replica_of(slot) && self.table.policy(namespace).copies != Copies::All;
+        if is_spare { GroupId::of(namespace).spare() } else { GroupId::of(namespace) }
+    }
+
+    #[inline]
+    pub(crate) fn quota(&self, group: GroupId) -> &Quota {
+        &self.quotas[group.namespace()]
+    }
+
+    /// Whether no item of a group may be evicted at the moment. Spare replicas only get what is left of the
+    /// minimum, so they never cost an item that has no other copy.
+    #[inline]
+    pub(crate) fn protects(&self, group: GroupId, usage: &NamespaceUsage) -> bool {
+        let Quota { min, refusal_margin, .. } = *self.quota(group);
+        let used = || if group.is_spare() { usage.of(group) } else { usage.without_spares(group) };
+        min > 0 && used() <= min + if self.never_evicts(group) { refusal_margin } else { 0 }
+    }
+
+    pub(crate) fn never_evicts(&self, group: GroupId) -> bool {
+        self.quota(group).when_full == WhenFull::Refuse && !group.is_spare()
+    }
+
+    /// The own group of each namespace that exceeds its maximum.
+    pub(crate) fn over_max(&self, usage: &NamespaceUsage) -> impl Iterator<Item = GroupId> {
+        let groups = NamespaceId::all().map(GroupId::of);
+        groups.filter(|&group| self.quota(group).max.is_some_and(|max| usage.of(group) > max))
+    }
+
+    /// Cuts an expiry that an item is given now to what its namespace allows.
+    #[inline]
+    pub(crate) fn limit_expiry(
+        &self,
+        namespace: NamespaceId,
+        expiry: Expiry,
+        now: Timestamp,
+    ) -> Expiry {
+        let latest = self.table.policy(namespace).ttl_s_max.map(|ttl_s| Expiry::after(ttl_s, now));
+        latest.filter(|latest| latest.is_before(expiry)).unwrap_or(expiry)
+    }
+}

@@ -1,0 +1,41 @@
+//! The terms on which items and deletes from other nodes are merged. The newer version wins, so
+//! copies may arrive late, twice or in any order.
+
+use ringcached_protocol::item::Version;
+
+/// Seconds that a tombstone is kept. It only has to outlast the copies in flight. After that it saves
+/// misses: a node that returns within this time loses the deleted item, and no other of its slot.
+pub const TOMBSTONE_S: u32 = 60;
+
+/// The longest time in milliseconds between a write and the acknowledgement of its copies.
+pub const IN_FLIGHT_MS: u64 = 5000;
+
+/// What the sender of a copy knew when it sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopySource {
+    /// No acknowledged write below this version has replaced the item.
+    pub current_until: Version,
+    /// Whether the sender has seen all changes of expiry, which have no version of their own. If
+    /// not, the local expiry stays for equal versions.
+    pub has_current_expiry: bool,
+}
+
+impl CopySource {
+    pub(crate) const CURRENT: Self =
+        Self { current_until: Version(u64::MAX), has_current_expiry: true };
+}
+
+/// What happened to an item that another node sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MergeOutcome {
+    /// The store has it now.
+    Stored,
+    /// The local version is as new or newer.
+    Outdated,
+    /// Since the copy was read, the store has forgotten a write that may have replaced it.
+    Late,
+    /// There is no room for the item. An older version of it was removed.
+    NoRoom,
+    /// Its version is too far in the future: no clock produces it.
+    InvalidVersion,
+}

@@ -1,0 +1,136 @@
+//! Removes retired items.
+//!
+//! Without the purge, a node that loses a slot and later owns it again would bring deleted items
+//! back. Other nodes have the purged items or newer ones, so a purge leaves no tombstones and counts
+//! in no statistics.
+
+use crate::log::RecordLog;
+use crate::log::arena::{Place, Segment};
+use crate::log::record::Record;
+use crate::replica::retired::DropReason;
+use crate::state::{Store, WalkPosition};
+use crate::walk::{FullWalk, WALK_ITEMS};
+use ringcached_protocol::item::Version;
+
+/// The result of one step of a purge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Purged {
+    /// Whether the walk has not ended yet.
+    pub more: bool,
+    /// Number of removed items, including tombstones.
+    pub items: usize,
+}
+
+/// Bytes of large values that one step frees: 4 MiB, or one value more. Returning them to the
+/// system takes about 0.2 milliseconds, as long as the rest of the step, and their stripe is locked
+/// meanwhile.
+const LARGE_BYTES_PER_STEP: usize = 4 << 20;
+
+impl Store {
+    /// A version that no present item exceeds, and that all later writes do.
+    pub fn present_fence(&self) -> Version {
+        let last = self.last_version();
+        self.advance_clocks(last);
+        last
+    }
+
+    /// Hides the items of these slots up to a version, from readers and from other nodes, until a purge
+    /// removes them. Meanwhile the slots take no copies that are as old.
+    pub fn retire(&self, slots: impl Iterator<Item = u32>, up_to: Version) {
+        slots.for_each(|slot| self.shared.retired.add(slot, up_to));
+    }
+
+    /// Like [`Store::retire`], for items that have not moved to other nodes. They count as dropped.
+    pub fn drop_slots(&self, slots: impl Iterator<Item = u32>, up_to: Version, reason: DropReason) {
+        self.retire(slots.inspect(|&slot| self.shared.retired.set_reason(slot, reason)), up_to);
+    }
+
+    /// The items that were dropped for this reason, and have been removed since.
+    #[must_use]
+    pub fn dropped(&self, reason: DropReason) -> u64 {
+        self.shared.retired.dropped(reason)
+    }
+
+    /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
+    /// or prefixes.
+    pub fn retire_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
+        self.shared.retired.add_keys(None, fingerprints, prefixes, self.present_fence());
+    }
+
+    /// Like [`Store::retire_keys`], but only in these slots, which are in order.
+    pub fn retire_keys_in(&self, slots: Vec<u32>, fingerprints: &[u32]) {
+        self.shared.retired.add_keys(Some(slots.into()), fingerprints, &[], self.present_fence());
+    }
+
+    /// Hides the items of each slot up to its version in this list, and shows all others again. Only
+    /// [`Store::list`] shows hidden items. Writes replace them as usual.
+    pub fn set_hidden(&self, up_to: Vec<Version>) {
+        self.shared.retired.set_hidden(up_to);
+    }
+
+    /// Whether a slot may still have retired items.
+    #[must_use]
+    pub fn is_retired(&self, slot: u32) -> bool {
+        self.shared.retired.has_slot(slot)
+    }
+
+    /// Lets all slots take copies of any age again. Call it from the thread that retires slots, after
+    /// a whole purge: retired items that are still there would reappear.
+    pub fn end_retirement(&self) {
+        self.shared.retired.clear();
+    }
+
+    /// Removes some items and tombstones that are retired, continuing
+    /// where the last call with this walk stopped. Writes reuse their memory, and
+    /// [`Store::crawl`] frees empty segments.
+    ///
+    /// The walk reaches every item that exists from its beginning to its end.
+    pub fn purge(&self, walk: &mut FullWalk) -> Purged {
+        let mut items = 0;
+        let more = self.advance_walk(walk, |from| {
+            let (reached, next, removed) = self.purge_segment(from);
+            items = removed;
+            (reached, next)
+        });
+        Purged { more, items }
+    }
+
+    /// Purges part of a segment. Returns the position it reached, where to continue in the segment,
+    /// and how many items it removed.
+    fn purge_segment(&self, from: WalkPosition) -> (WalkPosition, Option<WalkPosition>, usize) {
+        let purged = self.with_locked_segment(from.segment, |log, segment| {
+            let from = from.within(segment);
+            let place = Place::new(from.segment, from.word);
+            let (word, removed) = self.purge_records(log, segment, place);
+            let reached = WalkPosition { word, ..from };
+            (reached, (word < segment.filled()).then_some(reached), removed)
+        });
+        purged.unwrap_or((from, None, 0))
+    }
+
+    /// Removes the retired items among some records of a segment, starting at `from`.
+    /// Returns the word it reached, and how many items it removed.
+    fn purge_records(&self, log: &mut RecordLog, segment: &Segment, from: Place) -> (u32, usize) {
+        let shared = &self.shared;
+        let mut place = from;
+        let mut removed = 0;
+        let large_bytes_min = log.large_bytes().saturating_sub(LARGE_BYTES_PER_STEP);
+        for _ in 0..WALK_ITEMS {
+            if place.word >= segment.filled() || log.large_bytes() < large_bytes_min {
+                break;
+            }
+            let record = Record::at(segment, place.word);
+            if !record.is_dead()
+                && let Some(cause) = shared.retired_by(record)
+            {
+                if !record.is_tombstone() {
+                    shared.retired.count(cause);
+                }
+                log.remove(shared, shared.hash(record), place);
+                removed += 1;
+            }
+            place.word += record.words() as u32;
+        }
+        (place.word, removed)
+    }
+}

@@ -1,0 +1,206 @@
+//! Items that other nodes may have overwritten, and that a purge has not reached yet.
+//!
+//! A purge of a large store takes minutes, so the items count as gone from its first moment, as after a
+//! flush. Items can also be hidden, until it turns out whether they have to go. Newer ones are not affected.
+
+use crate::replica::fingerprints::Fingerprints;
+use ringcached_protocol::item::{HashedKey, Version};
+use ringcached_sync::Published;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+
+/// The versions up to which items are retired or hidden. Only one thread may change them.
+#[derive(Debug)]
+pub(crate) struct Retired {
+    slots: Box<[AtomicU64]>,
+    /// The [`DropReason`] of each slot, or zero if it has only moved.
+    reasons: Box<[AtomicU8]>,
+    /// By the slots that they are limited to, if any.
+    keys: Published<BTreeMap<Option<Arc<[u32]>>, RetiredKeys>>,
+    /// By slot. It is empty if nothing is hidden.
+    hidden: Published<Vec<Version>>,
+    /// The greatest of them all. It is usually zero, so that reads need not look further.
+    highest: AtomicU64,
+    /// The removed items, by the same numbers.
+    removed: [AtomicU64; DropReason::ALL.len() + 1],
+}
+
+/// Why a node has dropped items after an outage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
+    /// Their keys were written without this node.
+    Overwritten = 1,
+    /// No journal tells whether they were.
+    Unjournaled,
+    /// The node had them in place of their owners, who are back.
+    Fallback,
+}
+
+impl DropReason {
+    /// Every reason.
+    pub const ALL: [Self; 3] = [Self::Overwritten, Self::Unjournaled, Self::Fallback];
+
+    /// Its name in statistics and metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Overwritten => "overwritten",
+            Self::Unjournaled => "unjournaled",
+            Self::Fallback => "fallback",
+        }
+    }
+
+    /// What follows "because" in a message for operators.
+    #[must_use]
+    pub fn explanation(self) -> &'static str {
+        match self {
+            Self::Overwritten => "of writes on other nodes during an outage",
+            Self::Unjournaled => "no journal tells which keys were written during an outage",
+            Self::Fallback => "the owners are back, and writes on fallback nodes are not passed on",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct RetiredKeys {
+    up_to: Version,
+    fingerprints: Fingerprints,
+    /// In order, and none begins with another.
+    prefixes: Vec<Box<[u8]>>,
+}
+
+impl RetiredKeys {
+    fn include(&self, key: HashedKey<'_>) -> bool {
+        let after = self.prefixes.partition_point(|prefix| **prefix <= *key.bytes());
+        self.prefixes[..after].last().is_some_and(|prefix| key.bytes().starts_with(prefix))
+            || self.fingerprints.contains(key.hash.fingerprint())
+    }
+}
+
+/// What has retired an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RetiredBy {
+    /// [`Store::retire_keys`](crate::Store::retire_keys).
+    Key,
+    /// [`Store::retire`](crate::Store::retire), for this slot.
+    Slot(u32),
+}
+
+impl Retired {
+    pub(crate) fn new(slot_bits: u8) -> Self {
+        Self {
+            slots: bytemuck::zeroed_slice_box(1 << slot_bits),
+            reasons: bytemuck::zeroed_slice_box(1 << slot_bits),
+            keys: Published::default(),
+            hidden: Published::default(),
+            highest: AtomicU64::new(0),
+            removed: Default::default(),
+        }
+    }
+
+    /// Whether any item of this version is retired or hidden.
+    #[inline]
+    pub(crate) fn may_cover(&self, version: Version) -> bool {
+        version.0 <= self.highest.load(Ordering::Acquire)
+    }
+
+    #[inline(never)]
+    pub(crate) fn cause(
+        &self,
+        slot: usize,
+        key: HashedKey<'_>,
+        version: Version,
+    ) -> Option<RetiredBy> {
+        if version.0 <= self.slots[slot].load(Ordering::Acquire) {
+            return Some(RetiredBy::Slot(slot as u32));
+        }
+        let is_retired = self.keys.load().iter().any(|(slots, keys)| {
+            version <= keys.up_to
+                && slots.as_ref().is_none_or(|slots| slots.binary_search(&(slot as u32)).is_ok())
+                && keys.include(key)
+        });
+        is_retired.then_some(RetiredBy::Key)
+    }
+
+    pub(crate) fn hides(&self, slot: usize, version: Version) -> bool {
+        self.hidden.load().get(slot).is_some_and(|&up_to| version <= up_to)
+    }
+
+    pub(crate) fn add(&self, slot: u32, up_to: Version) {
+        if let Some(word) = self.slots.get(slot as usize) {
+            self.highest.fetch_max(up_to.0, Ordering::AcqRel);
+            word.fetch_max(up_to.0, Ordering::AcqRel);
+        }
+    }
+
+    /// The first reason stays.
+    pub(crate) fn set_reason(&self, slot: u32, reason: DropReason) {
+        if let Some(byte) = self.reasons.get(slot as usize)
+            && byte.load(Ordering::Relaxed) == 0
+        {
+            byte.store(reason as u8, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts an item that is being removed.
+    pub(crate) fn count(&self, cause: RetiredBy) {
+        let reason = match cause {
+            RetiredBy::Key => DropReason::Overwritten as u8,
+            RetiredBy::Slot(slot) => self.reasons[slot as usize].load(Ordering::Relaxed),
+        };
+        self.removed[usize::from(reason)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn dropped(&self, reason: DropReason) -> u64 {
+        self.removed[reason as usize].load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_keys(
+        &self,
+        slots: Option<Arc<[u32]>>,
+        fingerprints: &[u32],
+        prefixes: &[Box<[u8]>],
+        up_to: Version,
+    ) {
+        let mut all = BTreeMap::clone(&self.keys.load());
+        let keys = all.entry(slots).or_default();
+        keys.up_to = up_to;
+        keys.fingerprints.add(fingerprints);
+        keys.prefixes.extend_from_slice(prefixes);
+        keys.prefixes.sort_unstable();
+        keys.prefixes.dedup_by(|next, earlier| next.starts_with(earlier));
+        self.highest.fetch_max(up_to.0, Ordering::AcqRel);
+        self.keys.publish(all);
+    }
+
+    pub(crate) fn set_hidden(&self, hidden: Vec<Version>) {
+        self.hidden.publish(hidden);
+        self.update_highest();
+    }
+
+    pub(crate) fn has_slot(&self, slot: u32) -> bool {
+        self.slots.get(slot as usize).is_some_and(|word| word.load(Ordering::Acquire) != 0)
+    }
+
+    /// Hidden items stay hidden.
+    pub(crate) fn clear(&self) {
+        self.keys.publish(BTreeMap::new());
+        // A store into a word that is zero already would take a page of memory.
+        for (word, reason) in self.slots.iter().zip(&self.reasons) {
+            if word.load(Ordering::Relaxed) != 0 {
+                word.store(0, Ordering::Release);
+                reason.store(0, Ordering::Relaxed);
+            }
+        }
+        self.update_highest();
+    }
+
+    fn update_highest(&self) {
+        let by_key = self.keys.load().values().map(|keys| keys.up_to).max().unwrap_or_default();
+        let hidden = self.hidden.load().iter().copied().fold(by_key, Version::max);
+        let highest =
+            self.slots.iter().map(|word| word.load(Ordering::Relaxed)).fold(hidden.0, u64::max);
+        self.highest.store(highest, Ordering::Release);
+    }
+}

@@ -1,0 +1,104 @@
+//! Statistics of a store.
+
+pub(crate) mod evictions;
+pub(crate) mod misses;
+
+/// Counters of one stripe since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StripeCounters {
+    pub(crate) total: u64,
+    pub(crate) evicted: u64,
+    pub(crate) evicted_unfetched: u64,
+    pub(crate) expired: u64,
+    pub(crate) expired_unfetched: u64,
+    pub(crate) checked: u64,
+    pub(crate) crawled: u64,
+    pub(crate) flushed: u64,
+    pub(crate) reads_expired: u64,
+    pub(crate) reads_flushed: u64,
+}
+
+/// Statistics of a store: its present state, and counters since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StoreStats {
+    /// Items in the store, including expired ones that are not removed yet.
+    pub items: u64,
+    /// Items written since the start.
+    pub total_items: u64,
+    /// Bytes of all items, with their overhead.
+    pub bytes: u64,
+    /// Bytes of memory in use, with all overhead.
+    pub memory: u64,
+    /// Bytes of memory that the store may use.
+    pub memory_limit: u64,
+    /// Bytes of the index.
+    pub index_bytes: u64,
+    /// Segments in use.
+    pub segments: u64,
+    /// Items evicted to make room.
+    pub evicted: u64,
+    /// Evicted items that were never read.
+    pub evicted_unfetched: u64,
+    /// Items removed because they had expired or were flushed.
+    pub expired: u64,
+    /// Expired items that were never read.
+    pub expired_unfetched: u64,
+    /// Items that the crawler looked at.
+    pub looked_at: u64,
+    /// Expired items that the crawler removed.
+    pub crawled: u64,
+    /// Reads that found an expired item.
+    pub reads_expired: u64,
+    /// Reads that found a flushed item.
+    pub reads_flushed: u64,
+    /// Reads that found nothing.
+    pub misses: MissCounts,
+}
+
+/// What a store holds of one namespace, and its counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NamespaceStats {
+    /// Items, including expired ones that are not removed yet.
+    pub items: u64,
+    /// Bytes of these items with their overhead, as they count towards a minimum and a maximum.
+    pub bytes: u64,
+    /// Items evicted to make room.
+    pub evicted: u64,
+    /// Writes and copies that did not fit into the maximum.
+    pub refused: u64,
+}
+
+impl NamespaceStats {
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.items += other.items;
+        self.bytes += other.bytes;
+        self.evicted += other.evicted;
+        self.refused += other.refused;
+    }
+}
+
+/// Misses by reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MissCounts {
+    /// The key was never written, was deleted, or left too long ago.
+    pub absent: u64,
+    /// The item had expired.
+    pub expired: u64,
+    /// The item was evicted.
+    pub evicted: u64,
+    /// The item was flushed.
+    pub flushed: u64,
+    /// All copies of the item were lost: see [`Store::note_lost_slots`].
+    ///
+    /// [`Store::note_lost_slots`]: crate::Store::note_lost_slots
+    pub lost: u64,
+}
+
+/// The result of one step of the crawler.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Crawled {
+    /// Items that the step looked at.
+    pub looked_at: u64,
+    /// Whether the crawler has reached the end of the last segment.
+    pub finished: bool,
+}

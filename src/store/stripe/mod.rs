@@ -1,0 +1,805 @@
+//! A stripe: one part of the store, written by one thread at a time. A key always belongs to the
+//! same stripe, so the stripe's lock protects all changes to the key.
+//!
+//! The stripe executes operations and merges copies. Its records are in [`crate::log`], and
+//! eviction and compaction are in [`crate::eviction::reclaim`].
+
+mod compose;
+mod overwrite;
+
+use crate::config::StoreConfig;
+use crate::eviction::reclaim::{EvictionDebt, Reclaimer};
+use crate::eviction::trim::Trim;
+use crate::log::arena::Place;
+use crate::log::queue_id::{GroupId, QueueId};
+use crate::log::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
+use crate::log::{RecordLog, Written};
+use crate::namespaces::retention::Retention;
+use crate::replica::digest::DigestEntry;
+use crate::replica::merge::{CopySource, MergeOutcome, TOMBSTONE_S};
+use crate::shared::StoreShared;
+use crate::stats::StoreStats;
+use crate::stats::misses::MissReason;
+use crate::stripe::compose::{SCRATCH_BYTES_KEPT, compose, number_of};
+use crate::stripe::overwrite::overwrite;
+use crate::values::found::StoredItem;
+use crate::values::large::SharedValue;
+use ringcached_namespace::{NamespaceId, WhenFull};
+use ringcached_protocol::item::{
+    Effect, ExistingItem, Expiry, HashedKey, ItemDraft, LOCK_FLAGS, Meta, NewValue, Op, Outcome,
+    RecacheState, ReplicatedBody, ReplicatedItem, StoreMode, StoreOp, Timestamp,
+    VERSION_UNIX_MS_MAX, Version, VersionClock, decide,
+};
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+#[derive(Debug)]
+pub(crate) struct Stripe {
+    number: u32,
+    item_bytes_max: usize,
+    clock: VersionClock,
+    log: RecordLog,
+    reclaimer: Reclaimer,
+    scratch: Vec<u8>,
+}
+
+/// The existing item of an operation's key.
+pub(crate) struct ExistingRecord {
+    pub(crate) place: Place,
+    pub(crate) old: ExistingItem,
+    uses: u32,
+    queue: QueueId,
+}
+
+/// The key and time of an operation.
+#[derive(Clone, Copy)]
+pub(crate) struct StoreRequest<'a> {
+    pub(crate) key: HashedKey<'a>,
+    pub(crate) now: Timestamp,
+    /// A large value that may be stored without a copy, if the operation writes exactly this value.
+    pub(crate) large_value: Option<&'a SharedValue>,
+    /// Whether another node has already accepted the write.
+    pub(crate) is_copy: bool,
+}
+
+/// A draft with all that the stripe has worked out for it.
+struct PreparedItem<'a> {
+    draft: &'a ItemDraft<'a>,
+    value: &'a [u8],
+    /// That of the draft, or the latest that the namespace allows.
+    expiry: Expiry,
+    version: Version,
+    namespace: NamespaceId,
+}
+
+impl Stripe {
+    /// Creates an empty stripe.
+    pub(crate) fn new(number: u32, config: &StoreConfig, retention: Arc<Retention>) -> Self {
+        Self {
+            number,
+            item_bytes_max: config.item_bytes_max,
+            clock: VersionClock::new(config.node),
+            log: RecordLog::new(number, retention),
+            reclaimer: Reclaimer::default(),
+            scratch: Vec::new(),
+        }
+    }
+
+    /// Executes `op`, and calls `visit` with the outcome and the resulting item.
+    pub(crate) fn apply<R>(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        op: &Op<'_>,
+        visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+    ) -> R {
+        let entry = shared.index.place(request.key.hash);
+        let is_numeric = matches!(op, Op::Arithmetic(_));
+        let present = entry.and_then(|place| self.item_at(shared, request, place, is_numeric));
+        if let Op::Store(StoreOp { mode: StoreMode::Import, compare, .. }) = *op
+            && let Some(refusal) =
+                shared.import_refusal(request.key, Version(compare.unwrap_or_default()))
+        {
+            return visit(refusal, None);
+        }
+        let ruling = decide(op, present.as_ref().map(|present| &present.old), request.now);
+        match ruling.effect {
+            Effect::Leave | Effect::Remove
+                if shared.keeps_tombstones()
+                    && (ruling.effect == Effect::Remove
+                        || present.is_none() && op.changes_item()) =>
+            {
+                if op.is_read() {
+                    shared.note_miss(request.key.hash, request.now);
+                }
+                // The client now believes that nothing is cached, but another owner may still have
+                // an item that was evicted here.
+                let version = self.clock.next_version(shared.version_time(request.now), |least| {
+                    shared.grant_counts(least)
+                });
+                match self.write_tombstone(shared, request, entry, version) {
+                    Some(Written { segment, word }) => {
+                        visit(ruling.outcome, Some(&shared.stored_item(Record::at(&segment, word))))
+                    }
+                    None => visit(Outcome::NoRoom, None),
+                }
+            }
+            Effect::Leave => show(shared, present.as_ref(), request, op, ruling.outcome, visit),
+            Effect::Remove => {
+                if let Some(present) = present {
+                    shared.misses.note_removal(request.key.hash, MissReason::Absent);
+                    self.log.remove(shared, request.key.hash, present.place);
+                }
+                visit(ruling.outcome, None)
+            }
+            Effect::Amend { expiry, recache: lease } => {
+                let present = present.and_then(|it| self.touch(shared, request, it, expiry, lease));
+                show(shared, present.as_ref(), request, op, ruling.outcome, visit)
+            }
+            Effect::Write(_)
+                if present.is_none()
+                    && self.collides_with_protected(shared, request.key, entry) =>
+            {
+                visit(Outcome::NoRoom, None)
+            }
+            Effect::Write(draft) => match self.write(shared, request, present.as_ref(), &draft) {
+                Ok(written) => {
+                    let record = Record::at(&written.segment, written.word);
+                    let result = visit(ruling.outcome, Some(&shared.stored_item(record)));
+                    // A read that creates the item counts as its first read.
+                    if matches!(op, Op::Get(_)) && op.is_read() {
+                        shared.note_read(record, request.key.hash, request.now);
+                    }
+                    result
+                }
+                Err(outcome) => visit(outcome, None),
+            },
+        }
+    }
+
+    /// Changes the expiry and the recache state of an item, as a client has asked.
+    fn touch(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: ExistingRecord,
+        mut expiry: Expiry,
+        lease: RecacheState,
+    ) -> Option<ExistingRecord> {
+        let old = present.old.meta;
+        if expiry != old.expiry {
+            let retention = self.log.retention();
+            let namespace = retention.namespace_of(request.key.key, old.flags);
+            expiry = retention.limit_expiry(namespace, expiry, request.now);
+        }
+        if shared.keeps_tombstones() && expiry.is_before(old.expiry) {
+            self.shorten_life(shared, request, &present, expiry, lease)
+        } else {
+            self.amend(shared, request, Some(present), expiry, lease)
+        }
+    }
+
+    /// The item of a key. An expired or flushed one is removed.
+    fn find(&mut self, shared: &StoreShared, request: StoreRequest<'_>) -> Option<ExistingRecord> {
+        self.item_at(shared, request, shared.index.place(request.key.hash)?, false)
+    }
+
+    /// Like [`Stripe::find`], for a key whose index entry points to `place`.
+    fn item_at(
+        &mut self,
+        shared: &StoreShared,
+        StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
+        place: Place,
+        numeric: bool,
+    ) -> Option<ExistingRecord> {
+        let segment = shared.arena.segment(place.segment)?;
+        let record = Record::at(&segment, place.word);
+        if !record.has_key(key) {
+            return None;
+        }
+        if shared.is_expired(record, now) {
+            if shared.is_removable(record, now) {
+                self.log.remove_expired(shared, hash, place, record);
+            } else {
+                shared.misses.note_removal(hash, MissReason::Expired);
+            }
+            return None;
+        }
+        if record.is_tombstone() {
+            return None;
+        }
+        let number = numeric.then(|| number_of(&shared.stored_item(record), &mut self.scratch));
+        let old = ExistingItem {
+            meta: record.meta(shared.epoch_s),
+            value_len: record.value_len(),
+            number: number.flatten(),
+        };
+        Some(ExistingRecord { place, old, uses: record.uses(), queue: segment.queue() })
+    }
+
+    /// Writes an item again with an earlier expiry, under the next version and with its old CAS token.
+    ///
+    /// So the expiry of one version only ever moves later, and a copy that has missed a `touch`, or has
+    /// received two in the wrong order, does not outlive the original. The version is not that of a
+    /// write that happens now, because the old value must still lose to every later one, and to a flush.
+    #[cold]
+    fn shorten_life(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: &ExistingRecord,
+        expiry: Expiry,
+        lease: RecacheState,
+    ) -> Option<ExistingRecord> {
+        let Meta { flags, cas, version, .. } = present.old.meta;
+        let version = version.successor();
+        self.clock.observe(version);
+        let draft = ItemDraft { flags, expiry, cas: Some(cas), lease, value: NewValue::Kept };
+        let mut buffer = Vec::new();
+        let value = compose(shared, Some(present.place), draft.value, &mut buffer);
+        let namespace = self.log.retention().namespace_of(request.key.key, flags);
+        let item = PreparedItem { draft: &draft, value, expiry, version, namespace };
+        if self.write_value(shared, request, Some(present), &item).is_err() {
+            // There is no room for the longer record, and the search for it may have moved the old one.
+            let present = self.find(shared, request);
+            return self.amend(shared, request, present, expiry, lease);
+        }
+        Some(ExistingRecord { place: shared.index.place(request.key.hash)?, ..*present })
+    }
+
+    /// Changes expiry and lease state in place. A record without a word for the expiry is written
+    /// again, with its old version.
+    fn amend(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: Option<ExistingRecord>,
+        expiry: Expiry,
+        lease: RecacheState,
+    ) -> Option<ExistingRecord> {
+        let mut present = present?;
+        let Place { segment, word } = present.place;
+        let segment = shared.arena.segment(segment)?;
+        let mut record = Record::at(&segment, word);
+        let meta = present.old.meta;
+        let entries = [meta.recache, lease].map(|lease| DigestEntry::of(meta.version, lease));
+        if record.set_expiry(expiry) {
+            segment.note_expiry(expiry);
+            record.set_lease(lease);
+            shared.digests.replace(request.key.hash, entries[0], entries[1]);
+            return Some(present);
+        }
+        let large_value = record.large_value();
+        let mut value = std::mem::take(&mut self.scratch);
+        value.clear();
+        if large_value.is_none() {
+            record.append_value(&mut value);
+        }
+        let len = record.value_len();
+        let payload =
+            large_value.map_or(Payload::Inline(&value), |number| Payload::Large { number, len });
+        let new = NewRecord {
+            key: request.key.key,
+            version: meta.version,
+            expiry,
+            flags: meta.flags,
+            cas: record.own_cas(),
+            recache: lease,
+            payload,
+            tombstone: false,
+            second: shared.second(request.now),
+            uses: present.uses,
+            fetched: meta.fetched,
+        };
+        drop(segment);
+        shared.count_moved();
+        let retention = self.log.retention();
+        let namespace = retention.namespace_of(request.key.key, meta.flags);
+        let group = retention.group_of(namespace, shared.digests.slot(request.key.hash));
+        let room = self.reclaimer.segment_with_room(
+            &mut self.log,
+            shared,
+            group.queue(present.queue.kind),
+            new.words(),
+            request.now,
+        );
+        let written = room.and_then(|room| self.log.rewrite(shared, request.key.hash, room, &new));
+        if written.is_some() {
+            shared.digests.replace(request.key.hash, entries[0], entries[1]);
+        }
+        self.scratch = value;
+        // Without room for a copy the old record stays, unless it was evicted by the search for
+        // room.
+        present.place = written.or_else(|| shared.index.place(request.key.hash))?;
+        Some(present)
+    }
+
+    fn write(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        draft: &ItemDraft<'_>,
+    ) -> Result<Written, Outcome> {
+        let old_len = present.map_or(0, |present| present.old.value_len);
+        let value_len = draft.value.len(old_len);
+        if item_bytes(request.key.bytes().len(), value_len) > self.item_bytes_max {
+            return Err(Outcome::TooLarge);
+        }
+        let version = self
+            .clock
+            .next_version(shared.version_time(request.now), |least| shared.grant_counts(least));
+        let namespace = self.log.retention().namespace_of(request.key.key, draft.flags);
+        let expiry = self.log.retention().limit_expiry(namespace, draft.expiry, request.now);
+        let item = |value| PreparedItem { draft, value, expiry, version, namespace };
+        if let NewValue::Bytes(value) = draft.value {
+            return self.write_value(shared, request, present, &item(value));
+        }
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let place = present.map(|present| present.place);
+        let value = compose(shared, place, draft.value, &mut scratch);
+        let written = self.write_value(shared, request, present, &item(value));
+        self.scratch = scratch;
+        // Free a large buffer: later values may be small.
+        if self.scratch.capacity() > SCRATCH_BYTES_KEPT {
+            self.scratch = Vec::new();
+        }
+        written
+    }
+
+    fn write_value(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        item: &PreparedItem<'_>,
+    ) -> Result<Written, Outcome> {
+        let PreparedItem { draft, value, expiry, version, namespace } = *item;
+        let StoreRequest { key: HashedKey { key, hash }, now, large_value: received, .. } = request;
+        let is_large = value.len() > INLINE_VALUE_BYTES_MAX;
+        let len = value.len();
+        let same = present.filter(|present| is_same_item(present, draft, value));
+        let mut new = NewRecord {
+            key,
+            version,
+            expiry,
+            flags: draft.flags,
+            cas: draft.cas,
+            recache: draft.lease,
+            payload: if is_large {
+                Payload::Large { number: 0, len }
+            } else {
+                Payload::Inline(value)
+            },
+            tombstone: false,
+            second: shared.second(now),
+            uses: present.map_or(0, |present| present.uses),
+            fetched: same.is_some_and(|present| present.old.meta.fetched),
+        };
+        // Only its flags can put an item into another namespace than before.
+        let is_lock = draft.flags == LOCK_FLAGS;
+        let in_place = present.filter(|it| (it.old.meta.flags == LOCK_FLAGS) == is_lock);
+        if let Some(written) = overwrite(shared, hash, in_place, &new) {
+            self.log.counts_mut().total += u64::from(same.is_none());
+            return Ok(written);
+        }
+        let group = self.log.retention().group_of(namespace, shared.digests.slot(hash));
+        let words = new.words();
+        let bytes = new.charge();
+        if let Some(max) = self.log.retention().quota(group).max
+            && shared.usage.of(group) + bytes > max
+            && !self.admit(shared, request, present, group, bytes)
+        {
+            return Err(Outcome::NoRoom);
+        }
+        if let Payload::Large { number, .. } = &mut new.payload {
+            *number = self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?;
+        }
+        let queue = group.queue(match present {
+            Some(present) => present.queue.kind,
+            None => self.log.queue_for_new(group, hash),
+        });
+        let Some(segment) =
+            self.reclaimer.segment_with_room(&mut self.log, shared, queue, words, now)
+        else {
+            if let Payload::Large { number, .. } = new.payload {
+                self.log.free_large_value(shared, number);
+            }
+            return Err(Outcome::NoRoom);
+        };
+        self.log.counts_mut().total += u64::from(same.is_none());
+        let present = present.map(|present| present.place);
+        Ok(self.log.insert_item(shared, hash, present, segment, &new))
+    }
+
+    /// Makes room for an item of `bytes` within the maximum of its namespace, and returns whether there is
+    /// some. The item that it replaces may be moved or evicted for that.
+    #[inline(never)]
+    fn admit(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        group: GroupId,
+        bytes: usize,
+    ) -> bool {
+        let replaced = present.filter(|it| it.queue.group.own() == group.own()).and_then(|it| {
+            Some(Record::at(&*shared.arena.segment(it.place.segment)?, it.place.word).charge())
+        });
+        let growth = bytes.saturating_sub(replaced.unwrap_or(0));
+        if growth == 0 {
+            return true;
+        }
+        let can_fit = self.log.retention().quota(group).max.is_none_or(|max| bytes <= max);
+        let mut has_room = can_fit && self.make_room_in_namespace(shared, request, group, growth);
+        if has_room && replaced.is_some() && shared.index.place(request.key.hash).is_none() {
+            // The old item was evicted for the growth, so its bytes must not be counted on again.
+            has_room = self.make_room_in_namespace(shared, request, group, bytes);
+        }
+        if !has_room {
+            self.log.count_refusal(group);
+        }
+        has_room
+    }
+
+    /// Makes room for a namespace to grow by `bytes`, here or by a debt of the other stripes. Returns
+    /// whether it may.
+    fn make_room_in_namespace(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        group: GroupId,
+        bytes: usize,
+    ) -> bool {
+        if Trim::before_write(group, bytes).run(&mut self.log, shared, request.now).is_enough {
+            return true;
+        }
+        let quota = self.log.retention().quota(group);
+        if !shared.evicts || quota.when_full == WhenFull::Refuse {
+            return request.is_copy && shared.usage.of(group) + bytes <= quota.max_with_copies();
+        }
+        self.reclaimer.owe_to_namespace(group, bytes);
+        true
+    }
+
+    /// Whether a record for this key would take over an index entry that points to another key's protected item.
+    #[inline]
+    fn collides_with_protected(
+        &self,
+        shared: &StoreShared,
+        key: HashedKey<'_>,
+        entry: Option<Place>,
+    ) -> bool {
+        entry.is_some_and(|place| {
+            shared.arena.segment(place.segment).is_some_and(|segment| {
+                let record = Record::at(&segment, place.word);
+                !record.is_tombstone()
+                    && self.log.retention().protects(segment.queue().group, &shared.usage)
+                    && !record.has_key(key.key)
+            })
+        })
+    }
+
+    /// Makes room for a large value and keeps it. Returns its number, or none if there is no room.
+    #[cold]
+    fn keep_large_value(
+        &mut self,
+        shared: &StoreShared,
+        value: &[u8],
+        received: Option<&SharedValue>,
+        now: Timestamp,
+    ) -> Option<u32> {
+        let value = SharedValue::of(value, received, &shared.pool);
+        let has_room =
+            self.reclaimer.make_room_for_large(&mut self.log, shared, value.memory(), now);
+        has_room.then(|| self.log.keep_large_value(shared, value))
+    }
+
+    /// Replaces the entry of a key, if there is one, by a tombstone.
+    fn write_tombstone(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        entry: Option<Place>,
+        version: Version,
+    ) -> Option<Written> {
+        if self.collides_with_protected(shared, request.key, entry) {
+            return None;
+        }
+        let new = NewRecord {
+            key: request.key.key,
+            version,
+            expiry: Expiry::after(TOMBSTONE_S, request.now),
+            flags: 0,
+            cas: None,
+            recache: RecacheState::default(),
+            payload: Payload::Inline(b""),
+            tombstone: true,
+            second: shared.second(request.now),
+            uses: 0,
+            fetched: false,
+        };
+        let segment = self.reclaimer.segment_with_room(
+            &mut self.log,
+            shared,
+            QueueId::TOMBSTONES,
+            new.words(),
+            request.now,
+        )?;
+        shared.misses.note_removal(request.key.hash, MissReason::Absent);
+        Some(self.log.insert_tombstone(shared, request.key.hash, segment, &new))
+    }
+
+    /// Merges an item or a delete from another node, unless the local version is newer.
+    pub(crate) fn merge(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
+    ) -> MergeOutcome {
+        let version = copied.version;
+        let slot = shared.digests.slot(request.key.hash) as u32;
+        let is_retired = shared.retired.may_cover(version)
+            && shared.retired.cause(slot as usize, request.key, version).is_some();
+        if shared.is_version_flushed(request.key.key, version) || is_retired {
+            return MergeOutcome::Outdated;
+        }
+        // No clock produces such a version, and accepting it would leave no versions for later
+        // writes.
+        if version.unix_ms() > VERSION_UNIX_MS_MAX {
+            return MergeOutcome::InvalidVersion;
+        }
+        shared.observe_version(version, request.now);
+        // Later writes on this node get greater versions.
+        self.clock.observe(version);
+        let (local, tombstone) = shared.version_of(request.key);
+        let may_be_replaced =
+            || shared.forgotten.highest(slot) >= version.max(source.current_until);
+        let outcome = match (version.cmp(&local), copied.body) {
+            // A tombstone may be from before writes that this store has missed.
+            (_, Some(_)) if (local == Version::ZERO || tombstone) && may_be_replaced() => {
+                MergeOutcome::Late
+            }
+            (Ordering::Equal, Some(body)) if !tombstone => {
+                // The local copy has expired, but a `touch` may have extended the other one.
+                let Some(present) = self.find(shared, request) else {
+                    if !source.has_current_expiry {
+                        return MergeOutcome::Outdated;
+                    }
+                    return self.store_copied(shared, request, copied, &body);
+                };
+                match self.compare_value(shared, &present, body.value) {
+                    // During a network partition both sides may give one version to two writes.
+                    // Every node keeps the greater value, so all copies end up equal.
+                    Ordering::Less => self.store_copied(shared, request, copied, &body),
+                    Ordering::Greater => MergeOutcome::Outdated,
+                    Ordering::Equal if !source.has_current_expiry => MergeOutcome::Outdated,
+                    Ordering::Equal => {
+                        self.merge_metadata(shared, request, present, copied.expiry, body.lease)
+                    }
+                }
+            }
+            // Both sides of a partition may also give one version to a write and to a delete: the
+            // delete wins on every node.
+            (Ordering::Equal, None) if !tombstone => self.delete(shared, request, version),
+            (Ordering::Less | Ordering::Equal, _) => MergeOutcome::Outdated,
+            (Ordering::Greater, None) => self.delete(shared, request, version),
+            (Ordering::Greater, Some(body)) => self.store_copied(shared, request, copied, &body),
+        };
+        if outcome == MergeOutcome::NoRoom && version > local {
+            self.forget_refused(shared, request, version);
+        }
+        outcome
+    }
+
+    /// Merges expiry and recache state of two copies of one write: these change without a new
+    /// version.
+    fn merge_metadata(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: ExistingRecord,
+        expiry: Expiry,
+        lease: RecacheState,
+    ) -> MergeOutcome {
+        // The flag stays set until the next write, because an older copy may arrive after a newer
+        // one.
+        let won = present.old.meta.recache.won;
+        let lease = RecacheState { won: lease.won || won, ..lease };
+        match self.amend(shared, request, Some(present), expiry, lease) {
+            Some(_) => MergeOutcome::Stored,
+            None => MergeOutcome::NoRoom,
+        }
+    }
+
+    fn delete(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        version: Version,
+    ) -> MergeOutcome {
+        match self.write_tombstone(shared, request, shared.index.place(request.key.hash), version) {
+            Some(_) => MergeOutcome::Stored,
+            None => MergeOutcome::NoRoom,
+        }
+    }
+
+    /// Compares the local value with another one.
+    fn compare_value(
+        &mut self,
+        shared: &StoreShared,
+        present: &ExistingRecord,
+        value: &[u8],
+    ) -> Ordering {
+        let place = present.place;
+        let Some(segment) = shared.arena.segment(place.segment) else { return Ordering::Equal };
+        let mut local_value = std::mem::take(&mut self.scratch);
+        local_value.clear();
+        shared.stored_item(Record::at(&segment, place.word)).append_value(&mut local_value);
+        let order = local_value.as_slice().cmp(value);
+        self.scratch = local_value;
+        order
+    }
+
+    /// Stores the copied item in place of the local one.
+    fn store_copied(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        body: &ReplicatedBody<'_>,
+    ) -> MergeOutcome {
+        if item_bytes(request.key.bytes().len(), body.value.len()) > self.item_bytes_max {
+            return MergeOutcome::NoRoom;
+        }
+        let entry = shared.index.place(request.key.hash);
+        let present = entry.and_then(|place| self.item_at(shared, request, place, false));
+        if present.is_none() && self.collides_with_protected(shared, request.key, entry) {
+            return MergeOutcome::NoRoom;
+        }
+        let draft = ItemDraft {
+            flags: body.flags,
+            expiry: copied.expiry,
+            cas: (body.cas != copied.version.0).then_some(body.cas),
+            lease: body.lease,
+            value: NewValue::Bytes(body.value),
+        };
+        let item = PreparedItem {
+            draft: &draft,
+            value: body.value,
+            expiry: copied.expiry,
+            version: copied.version,
+            namespace: self.log.retention().namespace_of(request.key.key, body.flags),
+        };
+        match self.write_value(shared, request, present.as_ref(), &item) {
+            Ok(_) => MergeOutcome::Stored,
+            Err(_) => MergeOutcome::NoRoom,
+        }
+    }
+
+    /// Removes what a write that found no room would have replaced.
+    #[cold]
+    fn forget_refused(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        version: Version,
+    ) {
+        let hash = request.key.hash;
+        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
+        let (local, _) = shared.version_of(request.key);
+        if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
+            self.log.remove(shared, hash, place);
+        }
+    }
+
+    /// Removes the item that a reader found expired or flushed, unless it has changed since.
+    pub(crate) fn clear_expired(&mut self, shared: &StoreShared, request: StoreRequest<'_>) {
+        let before = *self.log.counts_mut();
+        if self.find(shared, request).is_none() {
+            let (version, is_tombstone) = shared.version_of(request.key);
+            // The item is too young to be removed.
+            self.log.counts_mut().reads_expired +=
+                u64::from(version != Version::ZERO && !is_tombstone);
+        }
+        let counts = self.log.counts_mut();
+        let flushed = counts.flushed - before.flushed;
+        counts.reads_flushed += flushed;
+        counts.reads_expired += counts.expired - before.expired - flushed;
+    }
+
+    /// Evicts part of what exceeds the stripe's share: see [`Reclaimer::evict_excess`].
+    pub(crate) fn evict_excess(
+        &mut self,
+        shared: &StoreShared,
+        records_max: u64,
+        now: Timestamp,
+    ) -> u64 {
+        self.reclaimer.evict_excess(&mut self.log, shared, records_max, now)
+    }
+
+    /// Evicts what another stripe has taken beyond the limit: see [`Reclaimer::evict_for_others`].
+    pub(crate) fn evict_for_others(
+        &mut self,
+        shared: &StoreShared,
+        bytes: usize,
+        now: Timestamp,
+    ) -> usize {
+        self.reclaimer.evict_for_others(&mut self.log, shared, bytes, now)
+    }
+
+    /// Takes what other stripes have to evict for this one.
+    #[inline]
+    pub(crate) fn take_debt(&mut self) -> Option<EvictionDebt> {
+        self.reclaimer.take_debt()
+    }
+
+    #[inline]
+    pub(crate) fn number(&self) -> u32 {
+        self.number
+    }
+
+    /// The greatest version that the stripe has assigned or seen.
+    pub(crate) fn last_version(&self) -> Version {
+        self.clock.last()
+    }
+
+    /// Gives all later writes greater versions than this one.
+    pub(crate) fn advance_clock(&mut self, past: Version) {
+        self.clock.observe(past);
+    }
+
+    /// The stripe's records, for work that only removes some.
+    pub(crate) fn log_mut(&mut self) -> &mut RecordLog {
+        &mut self.log
+    }
+
+    /// Adds the stripe's sizes and counters to the statistics of the store.
+    pub(crate) fn add_to(&self, figures: &mut StoreStats) {
+        self.log.add_to(figures);
+        figures.segments += u64::from(self.reclaimer.is_compacting());
+    }
+}
+
+/// The size of an item as memcached counts it against its item size limit, including memcached's
+/// header and line ends.
+pub(crate) fn item_bytes(key_len: usize, value_len: usize) -> usize {
+    const HEADER: usize = 48 + 8 + 1 + 2;
+    HEADER + key_len + value_len
+}
+
+/// Calls `visit` with an item that the operation did not write anew.
+fn show<R>(
+    shared: &StoreShared,
+    present: Option<&ExistingRecord>,
+    request: StoreRequest<'_>,
+    op: &Op<'_>,
+    outcome: Outcome,
+    visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
+) -> R {
+    let place = present.map(|present| present.place);
+    let location = place.and_then(|place| Some((shared.arena.segment(place.segment)?, place.word)));
+    let Some((segment, word)) = location else {
+        if op.is_read() {
+            shared.note_miss(request.key.hash, request.now);
+        }
+        return visit(outcome, None);
+    };
+    let record = Record::at(&segment, word);
+    let result = visit(outcome, Some(&shared.stored_item(record)));
+    if op.is_read() {
+        shared.note_read(record, request.key.hash, request.now);
+    }
+    result
+}
+
+/// Whether the write keeps the item's identity for statistics, as in memcached: an unchanged value,
+/// or a number of the same length.
+fn is_same_item(present: &ExistingRecord, draft: &ItemDraft<'_>, value: &[u8]) -> bool {
+    match draft.value {
+        NewValue::Number { .. } => present.old.value_len == value.len(),
+        NewValue::Kept => true,
+        _ => false,
+    }
+}

@@ -1,0 +1,47 @@
+//! Overwrites an item in place if the new record has the same length.
+//!
+//! No dead record is left behind. Counters, and values of one size that are written again and
+//! again, therefore need no compaction.
+
+use crate::log::Written;
+use crate::log::record::{NewRecord, Record, USES_MAX};
+use crate::replica::digest::DigestEntry;
+use crate::shared::StoreShared;
+use crate::stripe::ExistingRecord;
+use ringcached_ring::KeyHash;
+
+/// Words of the longest record that is overwritten in place. Readers of the index shard wait
+/// meanwhile; 4 KiB take a tenth of a microsecond.
+const WORDS_MAX: usize = 1 << 10;
+
+/// Overwrites the record of an item if the new one has exactly its length. The write counts as
+/// a use: the record keeps its position in the queue, while a new record at the end of the
+/// queue would stay longer.
+#[inline]
+pub(crate) fn overwrite(
+    shared: &StoreShared,
+    hash: KeyHash,
+    present: Option<&ExistingRecord>,
+    new: &NewRecord<'_>,
+) -> Option<Written> {
+    let ExistingRecord { place, old, .. } = present?;
+    let words = new.words();
+    if new.is_large() || words > WORDS_MAX {
+        return None;
+    }
+    let segment = shared.arena.segment(place.segment)?.share();
+    let record = Record::at(&segment, place.word);
+    if record.large_value().is_some() || words != record.words() {
+        return None;
+    }
+    let uses = (new.uses + 1).min(USES_MAX);
+    // Under the shard's write lock no thread reads any of its records.
+    let guard = shared.index.hold_alone(hash)?;
+    NewRecord { uses, ..*new }.write(&segment.words[place.word as usize..][..words]);
+    drop(guard);
+    segment.note_expiry(new.expiry);
+    segment.note_value_len(new.value_len());
+    let old = DigestEntry::of(old.meta.version, old.meta.recache);
+    shared.digests.replace(hash, old, DigestEntry::of(new.version, new.recache));
+    Some(Written { segment, word: place.word })
+}

@@ -1,0 +1,63 @@
+//! A view of a stored item, valid while the store holds its locks.
+
+use crate::log::record::Record;
+use crate::values::large::SharedValue;
+use ringcached_protocol::item::Meta;
+
+/// A stored item, or a tombstone, as the store shows it to a callback.
+#[derive(Debug)]
+pub struct StoredItem<'a> {
+    /// Access times are relative to this second.
+    pub(crate) epoch_s: u32,
+    pub(crate) record: Record<'a>,
+    /// The value, if it is a large one.
+    pub(crate) large_value: Option<SharedValue>,
+}
+
+impl StoredItem<'_> {
+    /// The item's metadata: everything except key and value.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    #[must_use]
+    pub fn meta(&self) -> Meta {
+        self.record.meta(self.epoch_s)
+    }
+
+    /// Whether it is a tombstone, left by a delete, instead of an item.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.record.is_tombstone()
+    }
+
+    /// Length of the value in bytes.
+    #[inline]
+    #[must_use]
+    pub fn value_len(&self) -> usize {
+        self.record.value_len()
+    }
+
+    /// Bytes of this node's memory that the item takes, with all overhead.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        let large_value = self.large_value.as_ref().map_or(0, SharedValue::memory);
+        self.record.words() * 4 + crate::index::BYTES_PER_ITEM + large_value
+    }
+
+    /// The value of a large item, to be sent without a copy. Returns none for small values: copy
+    /// those with [`StoredItem::append_value`].
+    #[inline]
+    #[must_use]
+    pub fn large_value(&self) -> Option<SharedValue> {
+        self.large_value.clone()
+    }
+
+    /// Appends the value to `out`.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    pub fn append_value(&self, out: &mut Vec<u8>) {
+        match &self.large_value {
+            Some(value) => out.extend_from_slice(value.as_ref()),
+            None => self.record.append_value(out),
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Large values. Each has its own allocation, shared with the connections that send it, so a reply
+//! never copies the value.
+
+use crate::values::pool::{Pool, memory_of};
+use ringcached_sync::Locked;
+use std::mem;
+use std::sync::{Arc, Mutex};
+
+/// The bytes of a large value. Clones share one allocation, which returns to the store's pool after
+/// the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct SharedValue(Arc<PooledBytes>);
+
+#[derive(Debug)]
+struct PooledBytes {
+    bytes: Vec<u8>,
+    /// The pool that the allocation returns to.
+    pool: Arc<Pool>,
+}
+
+impl Drop for PooledBytes {
+    fn drop(&mut self) {
+        self.pool.put_back(mem::take(&mut self.bytes));
+    }
+}
+
+impl AsRef<[u8]> for SharedValue {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.bytes
+    }
+}
+
+impl SharedValue {
+    /// Wraps `bytes` without a copy. More than an eighth of unused capacity is given back first.
+    pub(crate) fn new(mut bytes: Vec<u8>, pool: &Arc<Pool>) -> Self {
+        if bytes.capacity() - bytes.len() > bytes.len() / 8 {
+            bytes.shrink_to_fit();
+        }
+        Self(Arc::new(PooledBytes { bytes, pool: Arc::clone(pool) }))
+    }
+
+    /// Clones `shared` if `bytes` are its contents. Otherwise copies `bytes` into memory of the
+    /// pool.
+    pub(crate) fn of(bytes: &[u8], shared: Option<&Self>, pool: &Arc<Pool>) -> Self {
+        match shared {
+            Some(shared) if std::ptr::eq(shared.as_ref(), bytes) => shared.clone(),
+            _ => {
+                let mut copy = pool.take(bytes.len());
+                copy.copy_from_slice(bytes);
+                Self::new(copy, pool)
+            }
+        }
+    }
+
+    /// Bytes of memory that the value takes, in whole pages.
+    pub(crate) fn memory(&self) -> usize {
+        memory_of(self.0.bytes.capacity())
+    }
+}
+
+/// The large values of a store, by number.
+#[derive(Debug, Default)]
+pub(crate) struct LargeValues(Mutex<NumberedValues>);
+
+#[derive(Debug, Default)]
+struct NumberedValues {
+    values: Vec<Option<SharedValue>>,
+    free: Vec<u32>,
+}
+
+impl LargeValues {
+    /// Stores a value and returns its number.
+    pub(crate) fn keep(&self, value: SharedValue) -> u32 {
+        let mut numbered = self.0.locked();
+        if let Some(number) = numbered.free.pop() {
+            numbered.values[number as usize] = Some(value);
+            return number;
+        }
+        numbered.values.push(Some(value));
+        (numbered.values.len() - 1) as u32
+    }
+
+    pub(crate) fn value(&self, number: u32) -> Option<SharedValue> {
+        let numbered = self.0.locked();
+        numbered.values.get(number as usize)?.clone()
+    }
+
+    /// Removes a value. Its memory is freed once no connection sends it any more.
+    pub(crate) fn remove(&self, number: u32) -> Option<SharedValue> {
+        let mut numbered = self.0.locked();
+        let value = numbered.values.get_mut(number as usize)?.take()?;
+        numbered.free.push(number);
+        Some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn large(bytes: Vec<u8>) -> SharedValue {
+        SharedValue::new(bytes, &Arc::default())
+    }
+
+    #[test]
+    fn a_value_lives_until_let_go() {
+        let large_values = LargeValues::default();
+        let number = large_values.keep(large(vec![7; 100_000]));
+        assert_eq!(large_values.value(number).unwrap().as_ref(), vec![7; 100_000]);
+        assert!(large_values.remove(number).is_some());
+        assert!(large_values.value(number).is_none() && large_values.remove(number).is_none());
+        assert_eq!(large_values.keep(large(vec![1])), number, "numbers are used again");
+    }
+
+    #[test]
+    fn spare_memory_is_given_back() {
+        let mut bytes = Vec::with_capacity(1 << 20);
+        bytes.resize(100_000, 1);
+        assert!(large(bytes).memory() < 120_000);
+    }
+}

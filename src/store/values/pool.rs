@@ -1,0 +1,240 @@
+//! Reuses the memory of large values.
+//!
+//! Each large value has its own mapping from the system, because a heap would fragment as sizes
+//! change. But mapping, touching and unmapping 100 KiB costs more than all other work on a value.
+//! So the pool keeps about as much free memory as the next values will need, and counts it as
+//! memory of the store. A block may also serve a value that is a little shorter than the last one.
+
+use crate::log::record::INLINE_VALUE_BYTES_MAX;
+use ringcached_sync::Locked;
+use std::collections::VecDeque;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Share of the store's memory that may be kept from freed large values for later ones: at most one
+/// part in this many. Eviction has to make up for it, so the share is small.
+const POOL_SHARE: u64 = 32;
+
+/// Maximum bytes kept from freed large values for later ones. They cover more values of a megabyte
+/// than a busy node receives at once.
+const POOL_BYTES_MAX: u64 = 32 << 20;
+
+/// The system's page size.
+const PAGE_BYTES: usize = 4096;
+
+/// Bytes stored beside each value: the allocator's header and the reference count.
+const BESIDE_BYTES: usize = 64;
+
+/// A reused block may be longer than necessary by this part (1 / 16).
+const WASTED_PART: usize = 16;
+
+/// Seconds after which unused blocks are freed.
+const IDLE_S: u32 = 5;
+
+#[derive(Debug, Default)]
+pub(crate) struct Pool {
+    free: Mutex<Free>,
+    /// Bytes of the free blocks, and their limit.
+    bytes: AtomicUsize,
+    bytes_max: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct Free {
+    /// The free blocks, the oldest first.
+    blocks: VecDeque<Vec<u8>>,
+    /// Blocks not needed since the last [`Pool::free_idle`], and the second of that call.
+    idle: usize,
+    checked_s: u32,
+}
+
+impl Pool {
+    /// A buffer of exactly `bytes` bytes, with arbitrary contents: it may have held an earlier
+    /// value. Sizes too small for a large value come from the heap.
+    pub(crate) fn take(&self, bytes: usize) -> Vec<u8> {
+        let capacity = rounded(bytes);
+        if bytes <= INLINE_VALUE_BYTES_MAX {
+            return vec![0; bytes];
+        }
+        let mut block = self.take_block(capacity).unwrap_or_else(|| vec![0; capacity]);
+        block.resize(bytes, 0);
+        block
+    }
+
+    fn take_block(&self, capacity: usize) -> Option<Vec<u8>> {
+        let fitting = capacity..=capacity + capacity / WASTED_PART;
+        let mut free = self.free.locked();
+        // The most recently used block may still be in the processor's cache.
+        let at = free.blocks.iter().rposition(|block| fitting.contains(&block.capacity()))?;
+        let block = free.blocks.remove(at)?;
+        free.idle = free.idle.min(free.blocks.len());
+        self.bytes.fetch_sub(memory_of(block.capacity()), Ordering::Relaxed);
+        Some(block)
+    }
+
+    /// Returns a block to the pool. The oldest blocks are freed if the pool exceeds its limit.
+    pub(crate) fn put_back(&self, block: Vec<u8>) {
+        let capacity = block.capacity();
+        if capacity <= INLINE_VALUE_BYTES_MAX || rounded(capacity) != capacity {
+            return;
+        }
+        let mut free = self.free.locked();
+        free.blocks.push_back(block);
+        self.bytes.fetch_add(memory_of(capacity), Ordering::Relaxed);
+        let excess = self.take_excess(&mut free);
+        drop(free);
+        // Unmapping is slow, so it happens outside the lock.
+        drop(excess);
+    }
+
+    /// Sets the pool's limit for a store with this many bytes of memory.
+    pub(crate) fn limit(&self, store_bytes: u64) {
+        let bytes_max = POOL_BYTES_MAX.min(store_bytes / POOL_SHARE);
+        self.bytes_max.store(bytes_max as usize, Ordering::Relaxed);
+        let excess = self.take_excess(&mut self.free.locked());
+        drop(excess);
+    }
+
+    /// Frees the blocks that were not needed for [`IDLE_S`] seconds. The crawler calls it
+    /// regularly.
+    pub(crate) fn free_idle(&self, now_s: u32) {
+        let mut free = self.free.locked();
+        if now_s.saturating_sub(free.checked_s) < IDLE_S {
+            return;
+        }
+        let idle = free.idle;
+        let excess: Vec<_> = free.blocks.drain(..idle).collect();
+        free.idle = free.blocks.len();
+        free.checked_s = now_s;
+        self.subtract_bytes(&excess);
+        drop(free);
+        drop(excess);
+    }
+
+    /// Bytes of the free blocks.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Takes out the oldest blocks until the pool is within its limit. The caller frees them.
+    fn take_excess(&self, free: &mut Free) -> Vec<Vec<u8>> {
+        let mut excess = Vec::new();
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        let mut bytes = self.bytes();
+        while bytes > bytes_max
+            && let Some(block) = free.blocks.pop_front()
+        {
+            bytes -= memory_of(block.capacity());
+            excess.push(block);
+        }
+        self.subtract_bytes(&excess);
+        free.idle = free.idle.min(free.blocks.len());
+        excess
+    }
+
+    fn subtract_bytes(&self, blocks: &[Vec<u8>]) {
+        let bytes = blocks.iter().map(|block| memory_of(block.capacity())).sum();
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Bytes of memory that a block of this capacity takes, in whole pages.
+pub(crate) fn memory_of(capacity: usize) -> usize {
+    (capacity + BESIDE_BYTES).next_multiple_of(PAGE_BYTES)
+}
+
+/// The capacity to allocate for `bytes` bytes: block and header together fill whole pages.
+fn rounded(bytes: usize) -> usize {
+    memory_of(bytes) - BESIDE_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pool() -> Pool {
+        let pool = Pool::default();
+        pool.limit(POOL_SHARE << 20);
+        pool
+    }
+
+    fn give_all(pool: &Pool, blocks: impl IntoIterator<Item = Vec<u8>>) {
+        for block in blocks {
+            pool.put_back(block);
+        }
+    }
+
+    #[test]
+    fn what_was_given_is_taken_again() {
+        let pool = pool();
+        let block = pool.take(100_000);
+        let at = block.as_ptr();
+        assert_eq!((block.len(), pool.bytes()), (100_000, 0));
+        pool.put_back(block);
+        assert_eq!(pool.bytes(), 102_400, "whole pages");
+        let shorter = pool.take(99_000);
+        assert_eq!((shorter.len(), shorter.as_ptr(), pool.bytes()), (99_000, at, 0));
+        pool.put_back(shorter);
+        let longer = pool.take(102_000);
+        assert_eq!((longer.len(), longer.as_ptr()), (102_000, at));
+        let other = pool.take(102_000);
+        assert_ne!(other.as_ptr(), at, "it is in use");
+    }
+
+    #[test]
+    fn little_is_wasted() {
+        for bytes in (INLINE_VALUE_BYTES_MAX + 1..2_000_000).step_by(999) {
+            let capacity = pool().take(bytes).capacity();
+            assert_eq!(capacity, rounded(capacity), "what was rounded stays so");
+            assert!(capacity >= bytes && capacity < bytes + PAGE_BYTES, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn a_little_longer_is_taken_again() {
+        let pool = pool();
+        pool.put_back(pool.take(200_000));
+        assert!(pool.take(180_000).capacity() < 184_320, "much longer");
+        assert!(pool.take(190_000).capacity() >= 200_000);
+        assert_eq!(pool.bytes(), 0);
+    }
+
+    #[test]
+    fn of_too_much_the_oldest_goes() {
+        let pool = pool();
+        let blocks: Vec<_> = (0..20).map(|_| pool.take(100_000)).collect();
+        let at: Vec<_> = blocks.iter().map(Vec::as_ptr).collect();
+        give_all(&pool, blocks);
+        assert_eq!(pool.bytes(), 10 * 102_400, "a MiB at most");
+        let kept: Vec<_> = pool.free.locked().blocks.iter().map(Vec::as_ptr).collect();
+        assert_eq!(kept, at[10..]);
+        pool.limit(POOL_SHARE * 300_000);
+        assert_eq!(pool.bytes(), 2 * 102_400);
+    }
+
+    #[test]
+    fn what_is_idle_goes() {
+        let pool = pool();
+        let blocks: Vec<_> = (0..4).map(|_| pool.take(100_000)).collect();
+        give_all(&pool, blocks);
+        pool.free_idle(100);
+        for _ in 0..3 {
+            let two = [pool.take(100_000), pool.take(100_000)];
+            give_all(&pool, two);
+        }
+        pool.free_idle(100 + IDLE_S - 1);
+        assert_eq!(pool.bytes(), 4 * 102_400, "not yet");
+        pool.free_idle(100 + IDLE_S);
+        assert_eq!(pool.bytes(), 2 * 102_400, "two were used");
+        pool.free_idle(100 + 2 * IDLE_S);
+        assert_eq!(pool.bytes(), 0);
+    }
+
+    #[test]
+    fn what_is_small_or_odd_is_left_to_the_allocator() {
+        let pool = pool();
+        pool.put_back(pool.take(1000));
+        pool.put_back(vec![0; 100_000]);
+        assert_eq!(pool.bytes(), 0);
+    }
+}

@@ -1,0 +1,243 @@
+//! Flushes of key prefixes. Like a flush of all items, one takes constant time: it sets a floor, and
+//! the items below it count as gone until the crawler removes them.
+//!
+//! After that the floor is *swept*: reads ignore it, and it only keeps out the copies of nodes that
+//! were away. If there are too many floors, the oldest swept ones are forgotten, as tombstones are.
+
+use crate::state::{Store, lock};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_sync::{Locked, Published};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// The number of floors that are kept for good. Each node that returns is sent all of them.
+pub(crate) const PREFIX_FLOORS_KEPT: usize = 1024;
+
+/// The number of floors at which there is no room for another prefix, until some have been swept.
+pub const PREFIX_FLOORS_MAX: usize = 2 * PREFIX_FLOORS_KEPT;
+
+/// No floor counts as swept any sooner. By then the other nodes have it, and the terms of all older
+/// mirrors are over.
+pub(crate) const SWEPT_AFTER_MS: u64 = 60_000;
+
+impl Store {
+    /// Flushes all present items whose keys begin with one of the prefixes, and all other copies up
+    /// to version `least`. Returns the floor that this takes.
+    pub fn flush_prefixes(&self, prefixes: &[&[u8]], least: Version) -> Version {
+        self.with_writes_held(|last| {
+            let floor = least.max(last);
+            let floors: Vec<_> = prefixes.iter().map(|&prefix| (prefix, floor)).collect();
+            self.shared.prefix_floors.raise(&floors);
+            floor
+        })
+    }
+
+    /// Does what [`Store::raise_floor`] does, for the keys that begin with each prefix.
+    pub fn raise_prefix_floors(&self, floors: &[(&[u8], Version)]) {
+        let mut floors = floors.to_vec();
+        floors.retain(|&(prefix, floor)| floor > self.shared.floor_of(prefix));
+        if let Some(highest) = floors.iter().map(|&(_, floor)| floor).max() {
+            self.with_writes_held(|_| {
+                self.shared.prefix_floors.raise(&floors);
+                highest
+            });
+        }
+    }
+
+    /// Passes `raise` the greatest version so far, and moves the clocks past the floor that it
+    /// returns. An `append` in between would lift an old value above that floor.
+    fn with_writes_held(&self, raise: impl FnOnce(Version) -> Version) -> Version {
+        let mut stripes: Vec<_> = self.stripes.iter().map(lock).collect();
+        let floor = raise(stripes.iter().map(|it| it.last_version()).max().unwrap_or_default());
+        for stripe in &mut stripes {
+            stripe.advance_clock(floor);
+        }
+        floor
+    }
+
+    /// Whether a flush of this prefix stays within [`PREFIX_FLOORS_MAX`]. Ask before a client may
+    /// flush a prefix of its choice. The store refuses nothing, because other nodes rely on it.
+    #[must_use]
+    pub fn has_room_to_flush(&self, prefix: &[u8]) -> bool {
+        let entries = &self.shared.prefix_floors.list.load().entries;
+        entries.len() < PREFIX_FLOORS_MAX || entries.iter().any(|it| it.prefix.starts_with(prefix))
+    }
+
+    /// Counts the times that the floor of a prefix was raised.
+    #[must_use]
+    pub fn prefix_flushes(&self) -> u64 {
+        self.shared.prefix_floors.count()
+    }
+
+    /// Shows the floors that were raised since [`Store::prefix_flushes`] had this value. It leaves out
+    /// those that are as old as a forgotten one, which nodes would hand back and forth for ever.
+    pub fn prefix_floors_since(&self, flushes: u64, visit: &mut dyn FnMut(&[u8], Version)) {
+        let list = self.shared.prefix_floors.list.load();
+        let is_news = |entry: &&FloorEntry| entry.number > flushes && entry.floor > list.forgotten;
+        list.entries.iter().filter(is_news).for_each(|entry| visit(&entry.prefix, entry.floor));
+    }
+
+    /// The greatest version that was flushed under any prefix.
+    #[must_use]
+    pub fn highest_prefix_floor(&self) -> Version {
+        self.shared.prefix_floors.highest()
+    }
+
+    /// Call it between two rounds of the crawler.
+    pub(crate) fn sweep_prefix_floors(&self, now: Timestamp) {
+        self.shared.prefix_floors.end_round(now, |floor| {
+            (0..self.slots()).for_each(|slot| self.shared.forgotten.raise(slot, floor));
+        });
+    }
+}
+
+/// For each flushed prefix, the version up to which its items are gone.
+#[derive(Debug, Default)]
+pub(crate) struct PrefixFloors {
+    list: Published<FloorList>,
+    /// The greatest floor, so that newer copies need not look further.
+    highest: AtomicU64,
+    /// The greatest floor that is not swept yet, which does the same for reads.
+    highest_unswept: AtomicU64,
+    /// The other fields only change under this lock.
+    sweep: Mutex<Sweep>,
+}
+
+/// The floors that the crawler has known of since the beginning of a round.
+#[derive(Debug, Default)]
+struct Sweep {
+    last_number: u64,
+    ends_from: Timestamp,
+}
+
+impl PrefixFloors {
+    /// Whether an item of this version that is already on this node may be flushed.
+    #[inline]
+    pub(crate) fn may_cover(&self, version: Version) -> bool {
+        version.0 <= self.highest_unswept.load(Ordering::Acquire)
+    }
+
+    #[inline]
+    pub(crate) fn highest(&self) -> Version {
+        Version(self.highest.load(Ordering::Acquire))
+    }
+
+    /// The highest floor of a key's prefixes.
+    pub(crate) fn of(&self, key: &[u8]) -> Version {
+        self.list.load().floor_of(key)
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.list.load().last_number
+    }
+
+    fn raise(&self, floors: &[(&[u8], Version)]) {
+        let _changing = self.sweep.locked();
+        let mut list = FloorList::clone(&self.list.load());
+        for &(prefix, floor) in floors {
+            self.highest.fetch_max(floor.0, Ordering::AcqRel);
+            self.highest_unswept.fetch_max(floor.0, Ordering::AcqRel);
+            list.raise(prefix, floor);
+        }
+        self.list.publish(list);
+    }
+
+    /// Before any floors are dropped, `forget` gets the highest of them.
+    fn end_round(&self, now: Timestamp, forget: impl FnOnce(Version)) {
+        let mut sweep = self.sweep.locked();
+        if now < sweep.ends_from {
+            return;
+        }
+        let list = self.list.load();
+        let is_swept = |entry: &FloorEntry| entry.number <= sweep.last_number;
+        let unswept = list.entries.iter().filter(|it| !is_swept(it)).map(|it| it.floor.0).max();
+        self.highest_unswept.store(unswept.unwrap_or(0), Ordering::Release);
+        if let Some(floor) = list.highest_surplus_floor(sweep.last_number) {
+            forget(floor);
+            let mut list = FloorList::clone(&list);
+            list.entries.retain(|entry| entry.floor > floor || !is_swept(entry));
+            list.forgotten = list.forgotten.max(floor);
+            self.list.publish(list);
+        }
+        if unswept.is_some() {
+            *sweep =
+                Sweep { last_number: list.last_number, ends_from: now.after_ms(SWEPT_AFTER_MS) };
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+struct FloorList {
+    /// Sorted by prefix. An entry's floor is higher than those of its own prefixes.
+    entries: Vec<FloorEntry>,
+    last_number: u64,
+    /// The highest floor that was dropped for lack of room.
+    forgotten: Version,
+}
+
+#[derive(Clone, Debug)]
+struct FloorEntry {
+    prefix: Arc<[u8]>,
+    floor: Version,
+    /// Counts the floors in the order in which this node has learnt them.
+    number: u64,
+}
+
+impl FloorList {
+    fn floor_of(&self, mut key: &[u8]) -> Version {
+        // Whatever lies between a prefix and a key that has it has this prefix too.
+        loop {
+            let after = self.entries.partition_point(|entry| *entry.prefix <= *key);
+            let Some(entry) = self.entries[..after].last() else { return Version::ZERO };
+            let common =
+                entry.prefix.iter().zip(key).take_while(|(one, other)| one == other).count();
+            if common == entry.prefix.len() {
+                return entry.floor;
+            }
+            key = &key[..common];
+        }
+    }
+
+    fn raise(&mut self, prefix: &[u8], floor: Version) {
+        if floor <= self.floor_of(prefix) {
+            return;
+        }
+        let from = self.entries.partition_point(|entry| *entry.prefix < *prefix);
+        let longer = self.entries[from..].partition_point(|it| it.prefix.starts_with(prefix));
+        self.entries.extract_if(from..from + longer, |entry| entry.floor <= floor).for_each(drop);
+        self.last_number += 1;
+        let number = self.last_number;
+        self.entries.insert(from, FloorEntry { prefix: prefix.into(), floor, number });
+    }
+
+    /// The highest of the oldest floors that are too many, among the entries up to a number.
+    fn highest_surplus_floor(&self, number_max: u64) -> Option<Version> {
+        let surplus = self.entries.len().checked_sub(PREFIX_FLOORS_KEPT).filter(|&it| it > 0)?;
+        let swept = self.entries.iter().filter(|entry| entry.number <= number_max);
+        let mut floors: Vec<u64> = swept.map(|entry| entry.floor.0).collect();
+        floors.sort_unstable();
+        floors.into_iter().take(surplus).next_back().map(Version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_key_has_the_highest_floor_of_its_prefixes(
+            flushes in prop::collection::vec(("[a-c]{1,3}", 1..20_u64), 0..12),
+            key in "[a-c]{1,4}",
+        ) {
+            let floors = PrefixFloors::default();
+            for (prefix, floor) in &flushes {
+                floors.raise(&[(prefix.as_bytes(), Version(*floor))]);
+            }
+            let covering = flushes.iter().filter(|(prefix, _)| key.starts_with(prefix));
+            let expected = covering.map(|&(_, floor)| floor).max().unwrap_or(0);
+            prop_assert_eq!(floors.of(key.as_bytes()), Version(expected));
+        }
+    }
+}

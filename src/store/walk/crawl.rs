@@ -1,0 +1,166 @@
+//! Background work in short steps: removes expired items, evicts after the limit was lowered, and
+//! frees unused memory.
+
+use crate::log::arena::{Place, Segment};
+use crate::log::queue_id::QueueId;
+use crate::log::record::Record;
+use crate::log::{LiveRecord, RecordLog};
+use crate::state::{CrawlPosition, Store, WalkPosition, lock};
+use crate::stats::Crawled;
+use ringcached_protocol::item::Timestamp;
+use ringcached_sync::Locked;
+use std::sync::atomic::Ordering;
+
+/// Index tables checked in one step. A store of 64 GiB has all its tables checked within 30
+/// seconds.
+const TABLES_CHECKED: usize = 64;
+
+/// Segments that one step passes at most, even if it can skip them all. A large store, or one with many
+/// namespaces, has hundreds of thousands, and skipping one takes a few cache misses.
+const SEGMENTS_CHECKED: u32 = 4096;
+
+impl Store {
+    /// Removes expired and flushed items, continuing where the last call stopped, and evicts what
+    /// exceeds a lowered limit.
+    ///
+    /// One call looks at `records_max` records or a few more. Segments without expired items are
+    /// skipped.
+    pub fn crawl(&self, now: Timestamp, records_max: u64) -> Crawled {
+        self.flush_if_due(now);
+        let mut crawler = self.crawler.locked();
+        self.shared.pool.free_idle(now.unix_s());
+        crawler.table = self.shared.index.rebuild_tables(crawler.table, TABLES_CHECKED);
+        let mut step = Crawled { looked_at: self.evict_excess(now, records_max), finished: false };
+        step.looked_at += self.trim_excess(now, records_max / 2);
+        let end = crawler.from.segment + SEGMENTS_CHECKED;
+        while step.looked_at < records_max && crawler.from.segment < end {
+            if crawler.from.segment >= self.shared.arena.numbers() {
+                crawler.from = WalkPosition::default();
+                self.sweep_prefix_floors(now);
+                // Later flushes were only seen by the segments that came after them.
+                crawler.flushes_done = crawler.flushes;
+                crawler.flushes = self.shared.flushes();
+                crawler.regrouping_rounds = crawler.regrouping_rounds.saturating_sub(1);
+                self.free_empty_segments();
+                step.finished = true;
+                break;
+            }
+            step.looked_at += self.crawl_segment(&mut crawler, now, records_max - step.looked_at);
+        }
+        step
+    }
+
+    /// Evicts from stripes that exceed their share, as happens after the limit was lowered. Returns
+    /// the number of records it looked at.
+    fn evict_excess(&self, now: Timestamp, records_max: u64) -> u64 {
+        let mut checked = 0;
+        for stripe in &self.stripes {
+            if checked >= records_max {
+                break;
+            }
+            checked += lock(stripe).evict_excess(&self.shared, records_max - checked, now);
+        }
+        checked
+    }
+
+    /// Crawls the rest of the current segment and advances the crawler. Returns the number of
+    /// records it looked at.
+    fn crawl_segment(&self, crawler: &mut CrawlPosition, now: Timestamp, records_max: u64) -> u64 {
+        let flushed = crawler.flushes_done != self.shared.flushes();
+        let number = crawler.from.segment;
+        let outcome = self.with_locked_segment(number, |log, segment| {
+            let from = crawler.from.within(segment);
+            if from.word == 0 {
+                let expired = segment.expires_from_s.load(Ordering::Relaxed) <= now.unix_s();
+                if !expired && !flushed && crawler.regrouping_rounds == 0 {
+                    return (0, None);
+                }
+                // Each record that stays sets it again.
+                segment.expires_from_s.store(u32::MAX, Ordering::Relaxed);
+            }
+            let place = Place::new(number, from.word);
+            let (checked, word) = self.crawl_records(log, segment, place, records_max, now);
+            if crawler.regrouping_rounds > 0 && segment.queue() != QueueId::TOMBSTONES {
+                self.regroup(log, segment, place, word.unwrap_or(segment.filled()));
+            }
+            (checked, word.map(|word| WalkPosition { word, ..from }))
+        });
+        let (checked, from) = outcome.unwrap_or_default();
+        crawler.from = from.unwrap_or(crawler.from.next());
+        checked
+    }
+
+    /// Moves the items from `place` up to the word `end` into the groups that they belong in.
+    fn regroup(&self, log: &mut RecordLog, segment: &Segment, mut place: Place, end: u32) {
+        let queue = segment.queue();
+        while place.word < end {
+            if let Some(live) = LiveRecord::at(&self.shared, place.segment, segment, place.word) {
+                let home = log.home_of(&self.shared, live);
+                if home != queue.group {
+                    log.relocate(&self.shared, live, home.queue(queue.kind), live.record.uses());
+                }
+            }
+            place.word += Record::at(segment, place.word).words() as u32;
+        }
+    }
+
+    /// Frees empty segments and measures the index.
+    fn free_empty_segments(&self) {
+        self.shared.weigh_index();
+        for stripe in &self.stripes {
+            lock(stripe).log_mut().drop_empty(&self.shared);
+        }
+    }
+
+    /// Removes expired and flushed items among at most `records_max` records of a segment, starting
+    /// at `from`. Returns the number of records it looked at, and the word to continue at.
+    fn crawl_records(
+        &self,
+        log: &mut RecordLog,
+        segment: &Segment,
+        from: Place,
+        records_max: u64,
+        now: Timestamp,
+    ) -> (u64, Option<u32>) {
+        let shared = &self.shared;
+        let mut word = from.word;
+        let mut checked = 0;
+        while word < segment.filled() && checked < records_max {
+            let record = Record::at(segment, word);
+            checked += 1;
+            if !record.is_dead() && !shared.is_removable(record, now) {
+                segment.note_expiry(record.expiry());
+            } else if !record.is_dead() {
+                let place = Place::new(from.segment, word);
+                log.counts_mut().crawled += 1;
+                log.remove_expired(shared, shared.hash(record), place, record);
+            }
+            word += record.words() as u32;
+        }
+        log.counts_mut().checked += checked;
+        (checked, (word < segment.filled()).then_some(word))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{NOW, TestCache};
+    use ringcached_namespace::NamespaceList;
+
+    #[test]
+    fn a_step_is_bounded_even_if_it_skips_every_segment() {
+        let cache = TestCache::new(1 << 30);
+        // Many namespaces have many small segments.
+        let namespaces: Vec<String> = (0..60).map(|it| format!("n{it},prefix={it}:")).collect();
+        cache.store.set_namespaces(&namespaces.join(" ").parse::<NamespaceList>().unwrap().into());
+        while cache.store.crawler.locked().regrouping_rounds > 0 {
+            cache.store.crawl(NOW, u64::MAX);
+        }
+        for number in (0..).take_while(|_| cache.store.shared.arena.numbers() <= SEGMENTS_CHECKED) {
+            cache.set(format!("{}:{number}", number % 60).as_bytes(), &[0; 1000]);
+        }
+        let steps = [(); 2].map(|()| cache.store.crawl(NOW, u64::MAX));
+        assert_eq!(steps.map(|step| (step.looked_at, step.finished)), [(0, false), (0, true)]);
+    }
+}

@@ -1,0 +1,69 @@
+//! Lists the keys page by page, in an order that all nodes of a cluster share.
+
+use crate::log::record::{KeyRoom, Record};
+use crate::state::Store;
+use ringcached_protocol::item::{Key, Timestamp};
+
+/// About the most items that one page looks at, which takes well under a millisecond.
+const PAGE_ITEMS: usize = 512;
+
+impl Store {
+    /// Shows the keys from a position on, each with its own position. Returns where the next page
+    /// begins, or none at the end. The first one begins at zero.
+    ///
+    /// A key's position depends only on its hash. So unlike in a walk, a key that has an item all the
+    /// time is shown exactly once, however often that is written or moved. `visit` must not block.
+    pub fn key_page(
+        &self,
+        from: u32,
+        now: Timestamp,
+        mut visit: impl FnMut(u32, Key<'_>),
+    ) -> Option<u32> {
+        self.flush_if_due(now);
+        let (entries, next) = self.shared.index.page(from, PAGE_ITEMS);
+        for (position, hash) in entries {
+            let Some(guard) = self.shared.index.hold(hash) else { continue };
+            let Some(segment) = self.shared.arena.segment(guard.place().segment) else { continue };
+            let record = Record::at(&segment, guard.place().word);
+            if !record.is_tombstone() && !self.shared.is_expired(record, now) {
+                visit(position, record.key(&mut KeyRoom::new()));
+            }
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PAGE_ITEMS;
+    use crate::tests::{TestCache, delete};
+    use std::collections::BTreeMap;
+
+    #[test]
+    fn each_key_is_listed_once_and_at_the_same_position_in_stores_of_any_size() {
+        let [small, large] = [8 << 20, 256 << 20].map(|memory| {
+            let cache = TestCache::new(memory);
+            cache.store.keep_tombstones();
+            for number in 0..20_000 {
+                cache.set(number.to_string().as_bytes(), b"");
+            }
+            cache.apply(b"0", &delete());
+            let mut positions = BTreeMap::new();
+            let mut next = Some(0);
+            while let Some(from) = next {
+                let mut page = Vec::new();
+                next = cache
+                    .store
+                    .key_page(from, cache.now, |at, key| page.push((at, key.bytes().to_vec())));
+                assert!(page.len() < PAGE_ITEMS * 5 / 4);
+                for (position, key) in page {
+                    assert!(position >= from && next.is_none_or(|next| position < next));
+                    cache.set(&key, b"a longer value moves the item");
+                    assert_eq!(positions.insert(key, position), None);
+                }
+            }
+            positions
+        });
+        assert!(small.len() == 19_999 && small == large);
+    }
+}

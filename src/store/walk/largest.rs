@@ -1,0 +1,110 @@
+//! Finds the items with the largest values.
+//!
+//! Each segment knows a length that none of its values exceeds, so a search looks only into the
+//! segments that may hold one of the largest.
+
+use crate::log::record::{KeyRoom, Record};
+use crate::state::{Store, WalkPosition};
+use crate::walk::WALK_ITEMS;
+use ringcached_protocol::item::Timestamp;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+/// Maximum segments that one call searches.
+const SEGMENTS_SEARCHED_MAX: usize = 64;
+
+/// Pause after each step of a search. The lock of a stripe is not fair: without the pause, the next
+/// step would often take it again before a waiting request wakes up.
+const STEP_PAUSE: Duration = Duration::from_micros(50);
+
+/// The items with the largest values found so far, at most `count`.
+#[derive(Debug)]
+struct LargestItems {
+    count: usize,
+    /// Lengths of the values, with their keys.
+    items: BTreeSet<(u64, Vec<u8>)>,
+}
+
+impl LargestItems {
+    /// Whether a value of this length belongs to the largest.
+    fn admits(&self, len: u64) -> bool {
+        let least = self.items.first().map_or(0, |&(len, _)| len);
+        len > if self.items.len() < self.count { 0 } else { least }
+    }
+
+    fn add(&mut self, len: u64, key: &[u8]) {
+        // An item that has moved or changed during the search may come twice.
+        self.items.retain(|(_, other)| other != key);
+        self.items.insert((len, key.to_vec()));
+        if self.items.len() > self.count {
+            self.items.pop_first();
+        }
+    }
+}
+
+impl Store {
+    /// The keys with the largest values, and the lengths of these in bytes. The largest comes
+    /// first.
+    ///
+    /// A call reads one number of each segment and searches few segments, in short steps with
+    /// pauses. It blocks its thread for some milliseconds, at worst for about a quarter of a
+    /// second. If very many large values were removed lately, some others may be missing until the
+    /// next calls.
+    #[must_use]
+    pub fn largest(&self, count: usize, now: Timestamp) -> Vec<(Vec<u8>, u64)> {
+        if count == 0 {
+            return Vec::new();
+        }
+        let arena = &self.shared.arena;
+        let len_max = |number| Some(arena.segment(number)?.value_len_max.load(Ordering::Relaxed));
+        let mut segments: BinaryHeap<(u32, u32)> =
+            (0..arena.numbers()).filter_map(|number| Some((len_max(number)?, number))).collect();
+        let mut largest = LargestItems { count, items: BTreeSet::new() };
+        for _ in 0..SEGMENTS_SEARCHED_MAX {
+            let Some((len_max, segment)) = segments.pop() else { break };
+            if !largest.admits(u64::from(len_max)) {
+                break;
+            }
+            let mut from = Some(WalkPosition { segment, ..WalkPosition::default() });
+            while let Some(at) = from {
+                from = self.search_segment(at, &mut largest, now);
+                thread::sleep(STEP_PAUSE);
+            }
+        }
+        largest.items.into_iter().rev().map(|(len, key)| (key, len)).collect()
+    }
+
+    /// Searches some records of a segment. Returns where to continue in it.
+    fn search_segment(
+        &self,
+        from: WalkPosition,
+        largest: &mut LargestItems,
+        now: Timestamp,
+    ) -> Option<WalkPosition> {
+        self.with_locked_segment(from.segment, |_, segment| {
+            let mut from = from.within(segment);
+            if from.word == 0 {
+                // Each live record raises it again.
+                segment.value_len_max.store(0, Ordering::Relaxed);
+            }
+            for _ in 0..WALK_ITEMS {
+                if from.word >= segment.filled() {
+                    return None;
+                }
+                let record = Record::at(segment, from.word);
+                from.word += record.words() as u32;
+                if record.is_dead() || self.shared.is_expired(record, now) {
+                    continue;
+                }
+                let len = record.value_len();
+                segment.note_value_len(len);
+                if largest.admits(len as u64) {
+                    largest.add(len as u64, record.key(&mut KeyRoom::new()).bytes());
+                }
+            }
+            Some(from)
+        })?
+    }
+}
