@@ -144,7 +144,7 @@ impl Store {
         let visit = |found: &StoredItem<'_>| {
             let result = visit(found);
             if mode != ReadMode::Uncounted {
-                self.shared.note_read(found.record, key.hash, now);
+                self.shared.count_read(found.record, key.hash, now);
             }
             result
         };
@@ -154,7 +154,7 @@ impl Store {
             Lookup::Expired => self.clear_expired(key, now),
         }
         if mode == ReadMode::Counted {
-            self.shared.note_miss(key.hash, now);
+            self.shared.count_miss(key.hash, now);
         }
         None
     }
@@ -428,7 +428,7 @@ impl Store {
                     continue;
                 };
                 // The key is not compared: a rare hash collision only affects eviction.
-                Record::at(&segment, guard.place().word).note_read(second);
+                Record::at(&segment, guard.place().word).count_read(second);
             }
         }
         self.retain_worth_refilling(&mut missing);
@@ -603,8 +603,8 @@ impl Store {
 
     /// Learns that all nodes with a copy of these slots have failed. For ten minutes, a miss in one
     /// of them counts as [`MissCounts::lost`] unless another reason is known.
-    pub fn note_lost_slots(&self, slots: impl Iterator<Item = u32>, now: Timestamp) {
-        self.shared.misses.note_lost_slots(slots, self.slots(), now);
+    pub fn mark_slots_lost(&self, slots: impl Iterator<Item = u32>, now: Timestamp) {
+        self.shared.misses.mark_slots_lost(slots, self.slots(), now);
     }
 
     /// The digest of a slot. It is equal on two nodes that have equal items in the slot.

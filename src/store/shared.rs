@@ -126,16 +126,16 @@ impl StoreShared {
 
     /// Counts a read of a record.
     #[inline]
-    pub(crate) fn note_read(&self, record: Record<'_>, hash: KeyHash, now: Timestamp) {
-        if record.note_read(self.second(now)) {
+    pub(crate) fn count_read(&self, record: Record<'_>, hash: KeyHash, now: Timestamp) {
+        if record.count_read(self.second(now)) {
             self.recent_reads.add(hash);
         }
     }
 
     /// Counts a read that found nothing. It stays a function of its own, so that hits have less code.
     #[inline(never)]
-    pub(crate) fn note_miss(&self, hash: KeyHash, now: Timestamp) {
-        self.misses.note_miss(hash, self.digests.slot(hash), now);
+    pub(crate) fn count_miss(&self, hash: KeyHash, now: Timestamp) {
+        self.misses.count_miss(hash, self.digests.slot(hash), now);
     }
 
     pub(crate) fn keep_tombstones(&self) {
@@ -275,7 +275,7 @@ impl StoreShared {
             || self.is_dropped(record)
     }
 
-    /// Notes that a record is about to go without a trace.
+    /// Remembers the version of a record that is about to go without a trace.
     #[inline]
     pub(crate) fn forget(&self, hash: KeyHash, record: Record<'_>) {
         // The flush floor already keeps out every copy that is as old as a flushed record, and
@@ -301,7 +301,7 @@ impl StoreShared {
     /// excess is accounted for here.
     pub(crate) fn weigh_index(&self) -> usize {
         let (bytes, entries) = self.index.weigh();
-        self.memory.note_index_surplus(bytes.saturating_sub(entries * ENTRY_BYTES));
+        self.memory.set_index_surplus(bytes.saturating_sub(entries * ENTRY_BYTES));
         bytes
     }
 

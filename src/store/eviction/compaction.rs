@@ -61,7 +61,7 @@ impl Compactor {
     }
 
     /// Counts other work towards the next search.
-    pub(crate) fn note_scanned(&mut self, words: usize) {
+    pub(crate) fn count_scanned(&mut self, words: usize) {
         self.pause_words = self.pause_words.saturating_sub(words);
     }
 

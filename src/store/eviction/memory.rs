@@ -111,8 +111,8 @@ impl Memory {
         }
     }
 
-    /// Notes that a stripe has nothing left that it may evict. The shares shrink by what it has too much.
-    pub(crate) fn note_protected(&self, stripe: u32) {
+    /// Marks a stripe that has nothing left that it may evict. The shares shrink by what it has too much.
+    pub(crate) fn mark_protected(&self, stripe: u32) {
         let claimed = self.stripes[stripe as usize].load(Ordering::Relaxed);
         self.set_overhang(stripe, claimed.saturating_sub(self.share()));
     }
@@ -122,7 +122,7 @@ impl Memory {
         self.overhang.fetch_add(bytes.wrapping_sub(previous), Ordering::Relaxed);
     }
 
-    pub(crate) fn note_index_surplus(&self, bytes: usize) {
+    pub(crate) fn set_index_surplus(&self, bytes: usize) {
         self.index_surplus.store(bytes, Ordering::Relaxed);
     }
 

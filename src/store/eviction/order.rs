@@ -116,7 +116,7 @@ impl EvictionOrder<'_> {
     /// The next queue when a namespace is at its maximum.
     pub(crate) fn for_namespace(self, group: GroupId) -> Option<QueueId> {
         let mut survey = EvictionSurvey::default();
-        let spare = self.groups.get(group.spare()).filter(|it| it.has_item_segments());
+        let spare = self.groups.get(group.spare()).filter(|group| group.has_item_segments());
         if let Some(spare) = spare {
             survey.add(self.tier(group.spare()), spare);
         }
@@ -169,8 +169,11 @@ impl EvictionPlan {
             let mut oldest = self.queues.peek_mut()?;
             let Reverse((planned_at, id)) = *oldest;
             let group = order.groups.get(id)?;
-            let at = run_appended_at(group, self.kind);
-            match at.filter(|_| order.is_evictable_in(self.tier, id)) {
+            if !order.is_evictable_in(self.tier, id) {
+                PeekMut::pop(oldest);
+                continue;
+            }
+            match run_appended_at(group, self.kind) {
                 None => _ = PeekMut::pop(oldest),
                 Some(at) if at > planned_at => *oldest = Reverse((at, id)),
                 Some(_) => {
@@ -181,7 +184,7 @@ impl EvictionPlan {
         }
     }
 
-    pub(crate) fn note_scanned(&mut self, words: usize) {
+    pub(crate) fn count_scanned(&mut self, words: usize) {
         self.words_left = self.words_left.saturating_sub(words);
     }
 }

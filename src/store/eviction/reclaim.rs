@@ -142,7 +142,10 @@ impl Reclaimer {
             if let Some(tail) = log.queue(queue).tail(words) {
                 return Some(tail.clone());
             }
-            if should_free_segment(log, shared, freed_segment) && log.give_back_spare(shared) {
+            if log.is_over(shared)
+                && !(freed_segment && log.has_more_than_share(shared, FAR_OVER_BYTES))
+                && log.give_back_spare(shared)
+            {
                 freed_segment = true;
                 continue;
             }
@@ -328,7 +331,7 @@ impl Reclaimer {
             };
             match self.step(log, shared, reason, words_due, now) {
                 Some(words) => words_due = words_due.saturating_sub(words.max(1)),
-                None => return self.compactor.note_scanned(words_due),
+                None => return self.compactor.count_scanned(words_due),
             }
         }
     }
@@ -368,7 +371,7 @@ impl Reclaimer {
             None if reason == ReclaimReason::Full => self
                 .scan_oldest(log, shared, words, now)
                 .map(|progress| progress.segment_words)
-                .inspect(|&words| self.compactor.note_scanned(words)),
+                .inspect(|&words| self.compactor.count_scanned(words)),
             compacted => compacted,
         }
     }
@@ -395,9 +398,9 @@ impl Reclaimer {
             return self.scan.step(log, EvictionRun { words, ..tombstone }, shared, now);
         }
         let Some(run) = self.next_run(log, shared, now) else {
-            shared.memory.note_protected(log.stripe());
+            shared.memory.mark_protected(log.stripe());
             // Protected records are never scanned, so only compaction frees the dead ones among them.
-            self.compactor.note_scanned(STEP_WORDS);
+            self.compactor.count_scanned(STEP_WORDS);
             let leaves_it_to_others = may_borrow(shared) && log.live_words() > tombstone_words;
             return if leaves_it_to_others {
                 None
@@ -407,7 +410,7 @@ impl Reclaimer {
         };
         let part = EvictionRun { words: words.min(run.words), ..run };
         let progress = self.scan.step(log, part, shared, now)?;
-        self.plan.note_scanned(progress.segment_words);
+        self.plan.count_scanned(progress.segment_words);
         self.run = (progress.words < run.words)
             .then(|| EvictionRun { words: run.words - progress.words, ..run });
         Some(progress)
@@ -477,13 +480,6 @@ fn may_exceed_limit(log: &RecordLog, shared: &StoreShared, bytes: usize) -> bool
 /// evicts nothing could not delete anything either.
 fn may_add_tombstones(log: &RecordLog, queue: QueueId) -> bool {
     queue == QueueId::TOMBSTONES && log.queue(queue).len() < TOMBSTONE_SEGMENTS_MIN
-}
-
-/// Whether a search for room should free an empty segment instead of using it. A search far
-/// over the share frees only one, so that a single write does not pay for all.
-fn should_free_segment(log: &RecordLog, shared: &StoreShared, freed_segment: bool) -> bool {
-    let is_far_over = log.has_more_than_share(shared, FAR_OVER_BYTES);
-    log.is_over(shared) && !(freed_segment && is_far_over)
 }
 
 /// Whether the stripe exceeds its share, by its segments or by large values.

@@ -142,7 +142,7 @@ pub(crate) fn queue_with_garbage(
 ) -> Option<QueueId> {
     let is_needed = |record: Record<'_>| !record.is_dead() && !shared.is_garbage(record, now);
     let in_group = |id: GroupId| {
-        let group = log.groups().get(id).filter(|it| it.has_item_segments())?;
+        let group = log.groups().get(id).filter(|group| group.has_item_segments())?;
         let has_garbage = |kind| group.queue(kind).has_free_step(is_needed).then(|| id.queue(kind));
         has_garbage(QueueKind::Small).or_else(|| has_garbage(QueueKind::Main))
     };

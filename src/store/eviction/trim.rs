@@ -67,7 +67,8 @@ impl Trim {
             } else {
                 break false;
             };
-            looked_at += scan.step(log, run, shared, now).map_or(0, |it| it.records).max(1);
+            looked_at +=
+                scan.step(log, run, shared, now).map_or(0, |progress| progress.records).max(1);
         };
         Trimmed { looked_at, is_enough }
     }

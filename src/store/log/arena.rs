@@ -170,17 +170,17 @@ impl Segment {
         self.live.store(live as u32, Ordering::Relaxed);
     }
 
-    /// Notes the expiry of a record in the segment.
-    pub(crate) fn note_expiry(&self, expiry: Expiry) {
+    /// Lowers the segment's earliest expiry to that of a record in it.
+    pub(crate) fn cover_expiry(&self, expiry: Expiry) {
         if let Expiry::At(second) = expiry {
             let earliest = self.expires_from_s.load(Ordering::Relaxed).min(second);
             self.expires_from_s.store(earliest, Ordering::Relaxed);
         }
     }
 
-    /// Notes the length of a value in the segment. The caller holds the lock of its stripe.
+    /// Raises the segment's bound on the length of values. The caller holds the lock of its stripe.
     #[inline]
-    pub(crate) fn note_value_len(&self, len: usize) {
+    pub(crate) fn cover_value_len(&self, len: usize) {
         if len as u32 > self.value_len_max.load(Ordering::Relaxed) {
             self.value_len_max.store(len as u32, Ordering::Relaxed);
         }
@@ -202,7 +202,7 @@ impl Segment {
     }
 
     #[inline]
-    pub(crate) fn note_appended(&self, words: usize, clock: u64) {
+    pub(crate) fn count_appended(&self, words: usize, clock: u64) {
         self.filled.store(self.filled() + words as u32, Ordering::Relaxed);
         self.count_live(words as i64);
         self.last_at.store(clock, Ordering::Relaxed);

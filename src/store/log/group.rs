@@ -74,8 +74,8 @@ impl Groups {
         self.all.iter().flat_map(|group| &group.queues).filter(|queue| queue.len() > 0)
     }
 
-    /// Notes that any record written so far may now belong in another group.
-    pub(crate) fn note_regrouping(&mut self) {
+    /// From now on, any record written so far may belong in another group.
+    pub(crate) fn begin_regrouping(&mut self) {
         self.clock += 1;
         self.regrouped_at = self.clock;
     }
@@ -110,16 +110,16 @@ impl Groups {
 
     /// Takes in a record that was just written at the end of a queue's last segment.
     #[inline]
-    pub(crate) fn note_appended(&mut self, segment: &Segment, words: usize) {
+    pub(crate) fn count_appended(&mut self, segment: &Segment, words: usize) {
         self.clock += words as u64;
-        segment.note_appended(words, self.clock);
+        segment.count_appended(words, self.clock);
         self.queued_words += words;
         self.live_words += words;
         self.get_mut(segment.queue().group).live_words += words;
     }
 
     #[inline]
-    pub(crate) fn note_dead(&mut self, segment: &Segment, words: usize) {
+    pub(crate) fn count_dead(&mut self, segment: &Segment, words: usize) {
         segment.count_live(-(words as i64));
         self.live_words -= words;
         self.get_mut(segment.queue().group).live_words -= words;

@@ -122,7 +122,7 @@ impl RecordLog {
 
     pub(crate) fn set_retention(&mut self, shared: &StoreShared, retention: Arc<Retention>) {
         self.retention = retention;
-        self.groups.note_regrouping();
+        self.groups.begin_regrouping();
         for id in self.groups.ids() {
             self.groups.get_mut(id).publish(id, &shared.usage);
         }
@@ -136,7 +136,7 @@ impl RecordLog {
     }
 
     /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
-    pub(crate) fn note_missing_replica(&mut self, hash: KeyHash) -> bool {
+    pub(crate) fn remember_missing_replica(&mut self, hash: KeyHash) -> bool {
         let was_ghost = self.spare_ghost.recall(hash);
         self.spare_ghost.reach(self.spare_items.max(SPARE_GHOSTS_MIN));
         self.spare_ghost.remember(hash);
@@ -195,9 +195,10 @@ impl RecordLog {
         let (written, old) = self.append(shared, hash, segment, new);
         let entry = DigestEntry::of(new.version, new.recache);
         // The replaced entry may belong to another key, and so to another slot.
-        let other = old
-            .filter(|_| present.is_none())
-            .and_then(|place| shared.hash_of_replaced(place, hash));
+        let other = match (old, present) {
+            (Some(place), None) => shared.hash_of_replaced(place, hash),
+            _ => None,
+        };
         match old.and_then(|place| self.retire(shared, place)) {
             Some(old) => match other.filter(|&other| other != hash) {
                 None => shared.digests.replace(hash, old, entry),
@@ -273,9 +274,9 @@ impl RecordLog {
         let word = segment.filled();
         let words = new.words();
         new.write(&segment.words[word as usize..][..words]);
-        self.groups.note_appended(&segment, words);
-        segment.note_expiry(new.expiry);
-        segment.note_value_len(new.value_len());
+        self.groups.count_appended(&segment, words);
+        segment.cover_expiry(new.expiry);
+        segment.cover_value_len(new.value_len());
         let old = shared.index.put(hash, Place::new(number, word));
         self.entries += usize::from(old.is_none());
         (Written { segment, word }, old)
@@ -305,9 +306,9 @@ impl RecordLog {
         let Some((to_number, to)) = self.queue(queue).tail(words).cloned() else { return false };
         let to_word = to.filled();
         record.copy_to(&to.words[to_word as usize..][..words], uses);
-        self.groups.note_appended(&to, words);
-        to.note_expiry(record.expiry());
-        to.note_value_len(record.value_len());
+        self.groups.count_appended(&to, words);
+        to.cover_expiry(record.expiry());
+        to.cover_value_len(record.value_len());
         shared.count_moved();
         let old = shared.index.put(hash, Place::new(to_number, to_word));
         debug_assert_eq!(old, Some(place), "a live record is in the index");
@@ -362,7 +363,7 @@ impl RecordLog {
         }
         let is_flushed = shared.is_flushed(record);
         let reason = if is_flushed { MissReason::Flushed } else { MissReason::Expired };
-        shared.misses.note_removal(hash, reason);
+        shared.misses.remember_removal(hash, reason);
         self.counts.expired += 1;
         self.counts.flushed += u64::from(is_flushed);
         self.counts.expired_unfetched += u64::from(!record.is_fetched());
@@ -374,7 +375,7 @@ impl RecordLog {
     pub(crate) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
         let LiveRecord { segment, record, hash, .. } = live;
         if queue.kind == QueueKind::Small && queue.group.is_spare() {
-            self.note_missing_replica(hash);
+            self.remember_missing_replica(hash);
         } else if queue.kind == QueueKind::Small {
             self.ghost.reach(self.items);
             self.ghost.remember(hash);
@@ -388,7 +389,7 @@ impl RecordLog {
             shared.evictions.keep(Evicted { key, meta, memory });
         }
         shared.forget(hash, record);
-        shared.misses.note_removal(hash, MissReason::Evicted);
+        shared.misses.remember_removal(hash, MissReason::Evicted);
         self.counts.evicted += 1;
         self.counts.evicted_unfetched += u64::from(!record.is_fetched());
         self.remove_record(shared, hash, segment, record);
@@ -416,14 +417,14 @@ impl RecordLog {
             return None;
         }
         self.count_item(shared, segment.queue().group, -1, record.charge());
-        Some(DigestEntry::of(record.version(), record.lease()))
+        Some(DigestEntry::of(record.version(), record.recache()))
     }
 
     /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
     #[inline]
     fn kill(&mut self, segment: &Segment, record: Record<'_>) {
         record.mark_dead();
-        self.groups.note_dead(segment, record.words());
+        self.groups.count_dead(segment, record.words());
     }
 
     /// Keeps a large value outside the segments. Returns the number by which a record refers to it.

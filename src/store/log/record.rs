@@ -2,7 +2,7 @@
 //!
 //! | words | contents |
 //! |---|---|
-//! | 1 | shape: lengths of key and value, optional words, lease state, dead, tombstone |
+//! | 1 | shape: lengths of key and value, optional words, recache state, dead, tombstone |
 //! | 1 | access: second of the last use, whether it was ever read, recent uses |
 //! | 2 | version |
 //! | 0 or 1 | expiry, if it has one |
@@ -307,16 +307,16 @@ impl<'a> Record<'a> {
         true
     }
 
-    /// Changes the lease state.
-    pub(crate) fn set_lease(&mut self, lease: RecacheState) {
+    /// Changes the recache state.
+    pub(crate) fn set_recache(&mut self, recache: RecacheState) {
         let set = |bit: u32, on: bool| if on { bit } else { 0 };
         self.shape &= !(STALE | WON);
-        self.shape |= set(STALE, lease.stale) | set(WON, lease.won);
+        self.shape |= set(STALE, recache.stale) | set(WON, recache.won);
         self.words[0].store(self.shape, Ordering::Relaxed);
     }
 
     #[inline]
-    pub(crate) fn lease(&self) -> RecacheState {
+    pub(crate) fn recache(&self) -> RecacheState {
         RecacheState { stale: self.shape & STALE != 0, won: self.shape & WON != 0 }
     }
 
@@ -352,7 +352,7 @@ impl<'a> Record<'a> {
             expiry: self.expiry(),
             version,
             cas: self.own_cas().unwrap_or(version.0),
-            recache: self.lease(),
+            recache: self.recache(),
             fetched: access & FETCHED != 0,
             accessed_s: epoch_s.saturating_add(access >> SECOND_SHIFT),
         }
@@ -401,7 +401,7 @@ impl<'a> Record<'a> {
     /// Counts a read. Returns whether it is the first one in this second or since the last write.
     /// Two reads at the same time may count as one: the number only influences eviction.
     #[inline]
-    pub(crate) fn note_read(&self, second: u32) -> bool {
+    pub(crate) fn count_read(&self, second: u32) -> bool {
         let old = self.word(1);
         let uses = (old & USES).saturating_add(1).min(USES);
         let new = second << SECOND_SHIFT | FETCHED | uses;

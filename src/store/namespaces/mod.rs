@@ -78,7 +78,7 @@ impl Store {
         missing.retain(|&hash| {
             retention.table().has_copies(Copies::Hot)
                 && retention.is_replica_of(self.shared.digests.slot(hash))
-                && self.stripe(hash).log_mut().note_missing_replica(hash)
+                && self.stripe(hash).log_mut().remember_missing_replica(hash)
         });
     }
 

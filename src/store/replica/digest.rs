@@ -16,8 +16,8 @@ pub(crate) struct DigestEntry(u64);
 
 impl DigestEntry {
     #[inline]
-    pub(crate) fn of(version: Version, lease: RecacheState) -> Self {
-        Self(version.0 | u64::from(lease.won) << 63)
+    pub(crate) fn of(version: Version, recache: RecacheState) -> Self {
+        Self(version.0 | u64::from(recache.won) << 63)
     }
 }
 

@@ -15,11 +15,11 @@ pub const RECENT_READS_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(crate) struct ReadLog {
     is_wanted: AtomicBool,
-    ring: OnceLock<Box<HashRing>>,
+    ring: OnceLock<Box<RingBuffer>>,
 }
 
 #[derive(Debug)]
-struct HashRing {
+struct RingBuffer {
     /// Number of hashes added so far.
     next: AtomicUsize,
     /// Number of hashes added before the last call of [`ReadLog::take`].
@@ -49,7 +49,7 @@ impl ReadLog {
         }
         let ring = self.ring.get_or_init(|| {
             let hashes = std::array::from_fn(|_| AtomicU64::new(0));
-            Box::new(HashRing { next: AtomicUsize::new(0), taken: AtomicUsize::new(0), hashes })
+            Box::new(RingBuffer { next: AtomicUsize::new(0), taken: AtomicUsize::new(0), hashes })
         });
         let end = ring.next.load(Ordering::Relaxed);
         let count = (end - ring.taken.swap(end, Ordering::Relaxed)).min(RECENT_READS_MAX);

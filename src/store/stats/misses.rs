@@ -75,7 +75,7 @@ impl MissTracker {
     /// Remembers why the item of a key was removed. A deleted key is [`MissReason::Absent`], which
     /// replaces an earlier reason.
     #[inline]
-    pub(crate) fn note_removal(&self, hash: KeyHash, reason: MissReason) {
+    pub(crate) fn remember_removal(&self, hash: KeyHash, reason: MissReason) {
         let bucket = self.bucket(hash);
         let mut entries = entries_of(bucket);
         let known = entries.iter().position(|&entry| is_of(entry, hash));
@@ -89,7 +89,7 @@ impl MissTracker {
 
     /// Counts a read that found nothing.
     #[inline]
-    pub(crate) fn note_miss(&self, hash: KeyHash, slot: usize, now: Timestamp) {
+    pub(crate) fn count_miss(&self, hash: KeyHash, slot: usize, now: Timestamp) {
         let MissCounters(counts) = &self.counts[hash.0 as usize % self.counts.len()];
         counts[self.reason(hash, slot, now)].fetch_add(1, Ordering::Relaxed);
     }
@@ -110,7 +110,7 @@ impl MissTracker {
 
     /// Puts the misses in these slots down to the loss of all copies, for as long as no other reason
     /// is known. There are `slots_max` slots.
-    pub(crate) fn note_lost_slots(
+    pub(crate) fn mark_slots_lost(
         &self,
         slots: impl Iterator<Item = u32>,
         slots_max: u32,
@@ -177,12 +177,12 @@ mod tests {
     fn the_last_removal_of_a_key_counts() {
         let tracker = MissTracker::new(0);
         let [one, other] = [hashes(0).next(), hashes(1000).next()].map(Option::unwrap);
-        tracker.note_removal(one, MissReason::Evicted);
-        tracker.note_removal(other, MissReason::Flushed);
+        tracker.remember_removal(one, MissReason::Evicted);
+        tracker.remember_removal(other, MissReason::Flushed);
         assert!(is_known(&tracker, one, MissReason::Evicted));
-        tracker.note_removal(one, MissReason::Expired);
+        tracker.remember_removal(one, MissReason::Expired);
         assert!(is_known(&tracker, one, MissReason::Expired));
-        tracker.note_removal(one, MissReason::Absent);
+        tracker.remember_removal(one, MissReason::Absent);
         assert!(is_known(&tracker, one, MissReason::Absent));
         assert!(is_known(&tracker, other, MissReason::Flushed));
     }
@@ -192,12 +192,12 @@ mod tests {
         // There is one bucket.
         let tracker = MissTracker::new(0);
         let hashes: Vec<_> = hashes(0).take(WAYS + 1).collect();
-        hashes[..WAYS].iter().for_each(|&hash| tracker.note_removal(hash, MissReason::Evicted));
+        hashes[..WAYS].iter().for_each(|&hash| tracker.remember_removal(hash, MissReason::Evicted));
         for _ in 0..WAYS {
-            tracker.note_removal(hashes[0], MissReason::Evicted);
+            tracker.remember_removal(hashes[0], MissReason::Evicted);
         }
         assert!(hashes[..WAYS].iter().all(|&hash| is_known(&tracker, hash, MissReason::Evicted)));
-        tracker.note_removal(hashes[WAYS], MissReason::Evicted);
+        tracker.remember_removal(hashes[WAYS], MissReason::Evicted);
         assert!(is_known(&tracker, hashes[0], MissReason::Evicted));
         assert!(is_known(&tracker, hashes[1], MissReason::Absent));
     }
@@ -208,7 +208,7 @@ mod tests {
         let tracker = MissTracker::new(items * ITEM_BYTES_TYPICAL);
         assert!(tracker.bytes() as u64 <= items, "{} bytes", tracker.bytes());
         hashes(0).take(items as usize).for_each(|hash| {
-            tracker.note_removal(hash, MissReason::Expired);
+            tracker.remember_removal(hash, MissReason::Expired);
         });
         let count = items as usize / 4;
         let known = |from| {

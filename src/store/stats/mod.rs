@@ -88,9 +88,9 @@ pub struct MissCounts {
     pub evicted: u64,
     /// The item was flushed.
     pub flushed: u64,
-    /// All copies of the item were lost: see [`Store::note_lost_slots`].
+    /// All copies of the item were lost: see [`Store::mark_slots_lost`].
     ///
-    /// [`Store::note_lost_slots`]: crate::Store::note_lost_slots
+    /// [`Store::mark_slots_lost`]: crate::Store::mark_slots_lost
     pub lost: u64,
 }
 

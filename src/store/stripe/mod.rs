@@ -62,6 +62,13 @@ pub(crate) struct StoreRequest<'a> {
     pub(crate) is_copy: bool,
 }
 
+/// Whether an operation needs the existing value as a number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ValueParsing {
+    Skipped,
+    Number,
+}
+
 /// A draft with all that the stripe has worked out for it.
 struct PreparedItem<'a> {
     draft: &'a ItemDraft<'a>,
@@ -94,8 +101,12 @@ impl Stripe {
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
         let entry = shared.index.place(request.key.hash);
-        let is_numeric = matches!(op, Op::Arithmetic(_));
-        let present = entry.and_then(|place| self.item_at(shared, request, place, is_numeric));
+        let parsing = if matches!(op, Op::Arithmetic(_)) {
+            ValueParsing::Number
+        } else {
+            ValueParsing::Skipped
+        };
+        let present = entry.and_then(|place| self.item_at(shared, request, place, parsing));
         if let Op::Store(StoreOp { mode: StoreMode::Import, compare, .. }) = *op
             && let Some(refusal) =
                 shared.import_refusal(request.key, Version(compare.unwrap_or_default()))
@@ -110,7 +121,7 @@ impl Stripe {
                         || present.is_none() && op.changes_item()) =>
             {
                 if op.is_read() {
-                    shared.note_miss(request.key.hash, request.now);
+                    shared.count_miss(request.key.hash, request.now);
                 }
                 // The client now believes that nothing is cached, but another owner may still have
                 // an item that was evicted here.
@@ -127,13 +138,14 @@ impl Stripe {
             Effect::Leave => show(shared, present.as_ref(), request, op, ruling.outcome, visit),
             Effect::Remove => {
                 if let Some(present) = present {
-                    shared.misses.note_removal(request.key.hash, MissReason::Absent);
+                    shared.misses.remember_removal(request.key.hash, MissReason::Absent);
                     self.log.remove(shared, request.key.hash, present.place);
                 }
                 visit(ruling.outcome, None)
             }
-            Effect::Amend { expiry, recache: lease } => {
-                let present = present.and_then(|it| self.touch(shared, request, it, expiry, lease));
+            Effect::Amend { expiry, recache } => {
+                let present = present
+                    .and_then(|present| self.touch(shared, request, present, expiry, recache));
                 show(shared, present.as_ref(), request, op, ruling.outcome, visit)
             }
             Effect::Write(_)
@@ -148,7 +160,7 @@ impl Stripe {
                     let result = visit(ruling.outcome, Some(&shared.stored_item(record)));
                     // A read that creates the item counts as its first read.
                     if matches!(op, Op::Get(_)) && op.is_read() {
-                        shared.note_read(record, request.key.hash, request.now);
+                        shared.count_read(record, request.key.hash, request.now);
                     }
                     result
                 }
@@ -164,7 +176,7 @@ impl Stripe {
         request: StoreRequest<'_>,
         present: ExistingRecord,
         mut expiry: Expiry,
-        lease: RecacheState,
+        recache: RecacheState,
     ) -> Option<ExistingRecord> {
         let old = present.old.meta;
         if expiry != old.expiry {
@@ -173,15 +185,15 @@ impl Stripe {
             expiry = retention.limit_expiry(namespace, expiry, request.now);
         }
         if shared.keeps_tombstones() && expiry.is_before(old.expiry) {
-            self.shorten_life(shared, request, &present, expiry, lease)
+            self.shorten_life(shared, request, &present, expiry, recache)
         } else {
-            self.amend(shared, request, Some(present), expiry, lease)
+            self.amend(shared, request, Some(present), expiry, recache)
         }
     }
 
     /// The item of a key. An expired or flushed one is removed.
     fn find(&mut self, shared: &StoreShared, request: StoreRequest<'_>) -> Option<ExistingRecord> {
-        self.item_at(shared, request, shared.index.place(request.key.hash)?, false)
+        self.item_at(shared, request, shared.index.place(request.key.hash)?, ValueParsing::Skipped)
     }
 
     /// Like [`Stripe::find`], for a key whose index entry points to `place`.
@@ -190,7 +202,7 @@ impl Stripe {
         shared: &StoreShared,
         StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
         place: Place,
-        numeric: bool,
+        parsing: ValueParsing,
     ) -> Option<ExistingRecord> {
         let segment = shared.arena.segment(place.segment)?;
         let record = Record::at(&segment, place.word);
@@ -201,14 +213,15 @@ impl Stripe {
             if shared.is_removable(record, now) {
                 self.log.remove_expired(shared, hash, place, record);
             } else {
-                shared.misses.note_removal(hash, MissReason::Expired);
+                shared.misses.remember_removal(hash, MissReason::Expired);
             }
             return None;
         }
         if record.is_tombstone() {
             return None;
         }
-        let number = numeric.then(|| number_of(&shared.stored_item(record), &mut self.scratch));
+        let number = (parsing == ValueParsing::Number)
+            .then(|| number_of(&shared.stored_item(record), &mut self.scratch));
         let old = ExistingItem {
             meta: record.meta(shared.epoch_s),
             value_len: record.value_len(),
@@ -229,12 +242,13 @@ impl Stripe {
         request: StoreRequest<'_>,
         present: &ExistingRecord,
         expiry: Expiry,
-        lease: RecacheState,
+        recache: RecacheState,
     ) -> Option<ExistingRecord> {
         let Meta { flags, cas, version, .. } = present.old.meta;
         let version = version.successor();
         self.clock.observe(version);
-        let draft = ItemDraft { flags, expiry, cas: Some(cas), lease, value: NewValue::Kept };
+        let draft =
+            ItemDraft { flags, expiry, cas: Some(cas), lease: recache, value: NewValue::Kept };
         let mut buffer = Vec::new();
         let value = compose(shared, Some(present.place), draft.value, &mut buffer);
         let namespace = self.log.retention().namespace_of(request.key.key, flags);
@@ -242,12 +256,12 @@ impl Stripe {
         if self.write_value(shared, request, Some(present), &item).is_err() {
             // There is no room for the longer record, and the search for it may have moved the old one.
             let present = self.find(shared, request);
-            return self.amend(shared, request, present, expiry, lease);
+            return self.amend(shared, request, present, expiry, recache);
         }
         Some(ExistingRecord { place: shared.index.place(request.key.hash)?, ..*present })
     }
 
-    /// Changes expiry and lease state in place. A record without a word for the expiry is written
+    /// Changes expiry and recache state in place. A record without a word for the expiry is written
     /// again, with its old version.
     fn amend(
         &mut self,
@@ -255,17 +269,17 @@ impl Stripe {
         request: StoreRequest<'_>,
         present: Option<ExistingRecord>,
         expiry: Expiry,
-        lease: RecacheState,
+        recache: RecacheState,
     ) -> Option<ExistingRecord> {
         let mut present = present?;
         let Place { segment, word } = present.place;
         let segment = shared.arena.segment(segment)?;
         let mut record = Record::at(&segment, word);
         let meta = present.old.meta;
-        let entries = [meta.recache, lease].map(|lease| DigestEntry::of(meta.version, lease));
+        let entries = [meta.recache, recache].map(|recache| DigestEntry::of(meta.version, recache));
         if record.set_expiry(expiry) {
-            segment.note_expiry(expiry);
-            record.set_lease(lease);
+            segment.cover_expiry(expiry);
+            record.set_recache(recache);
             shared.digests.replace(request.key.hash, entries[0], entries[1]);
             return Some(present);
         }
@@ -284,7 +298,7 @@ impl Stripe {
             expiry,
             flags: meta.flags,
             cas: record.own_cas(),
-            recache: lease,
+            recache,
             payload,
             tombstone: false,
             second: shared.second(request.now),
@@ -378,7 +392,7 @@ impl Stripe {
         };
         // Only its flags can put an item into another namespace than before.
         let is_lock = draft.flags == LOCK_FLAGS;
-        let in_place = present.filter(|it| (it.old.meta.flags == LOCK_FLAGS) == is_lock);
+        let in_place = present.filter(|present| (present.old.meta.flags == LOCK_FLAGS) == is_lock);
         if let Some(written) = overwrite(shared, hash, in_place, &new) {
             self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
@@ -423,9 +437,14 @@ impl Stripe {
         group: GroupId,
         bytes: usize,
     ) -> bool {
-        let replaced = present.filter(|it| it.queue.group.own() == group.own()).and_then(|it| {
-            Some(Record::at(&*shared.arena.segment(it.place.segment)?, it.place.word).charge())
-        });
+        let replaced = present.filter(|present| present.queue.group.own() == group.own()).and_then(
+            |present| {
+                Some(
+                    Record::at(&*shared.arena.segment(present.place.segment)?, present.place.word)
+                        .charge(),
+                )
+            },
+        );
         let growth = bytes.saturating_sub(replaced.unwrap_or(0));
         if growth == 0 {
             return true;
@@ -526,7 +545,7 @@ impl Stripe {
             new.words(),
             request.now,
         )?;
-        shared.misses.note_removal(request.key.hash, MissReason::Absent);
+        shared.misses.remember_removal(request.key.hash, MissReason::Absent);
         Some(self.log.insert_tombstone(shared, request.key.hash, segment, &new))
     }
 
@@ -601,13 +620,13 @@ impl Stripe {
         request: StoreRequest<'_>,
         present: ExistingRecord,
         expiry: Expiry,
-        lease: RecacheState,
+        recache: RecacheState,
     ) -> MergeOutcome {
         // The flag stays set until the next write, because an older copy may arrive after a newer
         // one.
         let won = present.old.meta.recache.won;
-        let lease = RecacheState { won: lease.won || won, ..lease };
-        match self.amend(shared, request, Some(present), expiry, lease) {
+        let recache = RecacheState { won: recache.won || won, ..recache };
+        match self.amend(shared, request, Some(present), expiry, recache) {
             Some(_) => MergeOutcome::Stored,
             None => MergeOutcome::NoRoom,
         }
@@ -654,7 +673,8 @@ impl Stripe {
             return MergeOutcome::NoRoom;
         }
         let entry = shared.index.place(request.key.hash);
-        let present = entry.and_then(|place| self.item_at(shared, request, place, false));
+        let present =
+            entry.and_then(|place| self.item_at(shared, request, place, ValueParsing::Skipped));
         if present.is_none() && self.collides_with_protected(shared, request.key, entry) {
             return MergeOutcome::NoRoom;
         }
@@ -689,7 +709,9 @@ impl Stripe {
         let hash = request.key.hash;
         shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
         let (local, _) = shared.version_of(request.key);
-        if let Some(place) = shared.index.place(hash).filter(|_| local != Version::ZERO) {
+        if local != Version::ZERO
+            && let Some(place) = shared.index.place(hash)
+        {
             self.log.remove(shared, hash, place);
         }
     }
@@ -782,14 +804,14 @@ fn show<R>(
     let location = place.and_then(|place| Some((shared.arena.segment(place.segment)?, place.word)));
     let Some((segment, word)) = location else {
         if op.is_read() {
-            shared.note_miss(request.key.hash, request.now);
+            shared.count_miss(request.key.hash, request.now);
         }
         return visit(outcome, None);
     };
     let record = Record::at(&segment, word);
     let result = visit(outcome, Some(&shared.stored_item(record)));
     if op.is_read() {
-        shared.note_read(record, request.key.hash, request.now);
+        shared.count_read(record, request.key.hash, request.now);
     }
     result
 }

@@ -39,8 +39,8 @@ pub(crate) fn overwrite(
     let guard = shared.index.hold_alone(hash)?;
     NewRecord { uses, ..*new }.write(&segment.words[place.word as usize..][..words]);
     drop(guard);
-    segment.note_expiry(new.expiry);
-    segment.note_value_len(new.value_len());
+    segment.cover_expiry(new.expiry);
+    segment.cover_value_len(new.value_len());
     let old = DigestEntry::of(old.meta.version, old.meta.recache);
     shared.digests.replace(hash, old, DigestEntry::of(new.version, new.recache));
     Some(Written { segment, word: place.word })

@@ -196,10 +196,10 @@ fn two_nodes_do_not_push_each_others_clocks_forward() {
 }
 
 #[test]
-fn a_lease_is_won_once() {
+fn the_right_to_recache_is_won_once() {
     let mut cache = TestCache::new(8 << 20);
-    let lease = RecacheTerms { vivify: Some(Expiry::after(30, NOW)), ..RecacheTerms::default() };
-    let get = Op::Get(Get { recache: Some(lease), ..Get::default() });
+    let recache = RecacheTerms { vivify: Some(Expiry::after(30, NOW)), ..RecacheTerms::default() };
+    let get = Op::Get(Get { recache: Some(recache), ..Get::default() });
     let outcomes = [(); 3].map(|()| cache.apply(b"k", &get));
     let lost = Outcome::Found { won: false, lost: true };
     assert_eq!(outcomes, [Outcome::Found { won: true, lost: false }, lost, lost]);

@@ -153,7 +153,7 @@ fn deleted_keys_are_absent() {
 fn misses_in_lost_slots_count_as_lost_for_ten_minutes() {
     let mut cache = TestCache::new(64 << 20);
     let slot = |key: &[u8]| (KeyHash::new(SEED, key).0 >> 52) as u32;
-    cache.store.note_lost_slots((0..2048).chain([u32::MAX]), NOW);
+    cache.store.mark_slots_lost((0..2048).chain([u32::MAX]), NOW);
     cache.now = later(599);
     let read_half = |is_lost: bool| {
         misses(&cache, |key| {

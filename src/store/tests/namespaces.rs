@@ -136,16 +136,17 @@ fn a_namespace_within_its_minimum_loses_nothing_to_bulk_writers() {
 #[test]
 #[ignore = "full suite"]
 fn many_small_minimums_hold_items_that_fit_badly_into_pages() {
-    let definitions: Vec<_> = (0..64).map(|it| format!("n{it},prefix={it}:,min=352k")).collect();
+    let definitions: Vec<_> =
+        (0..64).map(|number| format!("n{number},prefix={number}:,min=352k")).collect();
     for len in [1400, 2100, 4100, 8200, 16_400] {
         let tenants = Tenants::new(&definitions.join(" "));
         let items = (352 << 10) / (len as u64 + 60);
         // The second round leaves dead records behind.
         for len in [len, len - 8] {
-            (0..64).for_each(|it| tenants.fill(&format!("{it}:"), 0..items, len));
+            (0..64).for_each(|number| tenants.fill(&format!("{number}:"), 0..items, len));
             tenants.flood("bulk:", 3000);
         }
-        let kept: u64 = (0..64).map(|it| tenants.count(&format!("{it}:"), 0..items)).sum();
+        let kept: u64 = (0..64).map(|number| tenants.count(&format!("{number}:"), 0..items)).sum();
         assert_eq!(kept, 64 * items, "{len}");
         tenants.assert_within_limit();
     }
@@ -162,7 +163,7 @@ fn busy_and_quiet_namespaces_keep_their_items_equally_long() {
     }
     let steps_kept = writers.map(|(prefix, every, _)| every * tenants.count(prefix, 0..80_000));
     assert!(
-        steps_kept.iter().all(|it| it.abs_diff(steps_kept[0]) < steps_kept[0] / 5),
+        steps_kept.iter().all(|kept| kept.abs_diff(steps_kept[0]) < steps_kept[0] / 5),
         "{steps_kept:?}"
     );
 }
@@ -212,7 +213,8 @@ fn a_namespace_at_its_maximum_evicts_only_its_own_unread_items() {
 #[test]
 fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
     let tenants = Tenants::new("jobs,prefix=j:,max=1m,when-full=refuse");
-    let items = (0..2000).find(|&it| tenants.set("j:", it, 1000) == Outcome::NoRoom).unwrap();
+    let items =
+        (0..2000).find(|&number| tenants.set("j:", number, 1000) == Outcome::NoRoom).unwrap();
     assert!(items > 950);
     assert_eq!(tenants.stats("jobs").refused, 1);
 
@@ -221,8 +223,9 @@ fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
     let TestCache { store, now } = &tenants.cache;
     let copy =
         ReplicatedItem { version: Version::end_of(*now), expiry: Expiry::Never, body: Some(body) };
-    let merged = (0..1000)
-        .filter(|&it| store.merge(hashed(&key("j:copy", it)), *now, &copy) == MergeOutcome::Stored);
+    let merged = (0..1000).filter(|&number| {
+        store.merge(hashed(&key("j:copy", number)), *now, &copy) == MergeOutcome::Stored
+    });
     assert!((200..260).contains(&merged.count()), "copies may take a quarter more");
 
     tenants.flood("other:", 1000);
@@ -261,7 +264,8 @@ fn locks_are_never_evicted_and_can_be_renewed_when_their_room_is_full() {
     tenants.flood("other:", 1000);
     assert_eq!(tenants.count("job", 0..locks), locks);
     assert_eq!(take(0), Outcome::Stored);
-    let expiry = tenants.cache.store.peek(hashed("job0"), tenants.cache.now, |it| it.meta().expiry);
+    let expiry =
+        tenants.cache.store.peek(hashed("job0"), tenants.cache.now, |item| item.meta().expiry);
     assert_eq!(expiry, Some(Expiry::Never));
 }
 
@@ -285,7 +289,7 @@ fn a_key_with_the_same_index_entry_does_not_replace_a_protected_item() {
     let twin = HashedKey { hash: KeyHash(hashed("k:0").hash.0 ^ 1 << 60), ..hashed("twin") };
     for op in [store(StoreMode::Set, b"x"), delete()] {
         assert_eq!(
-            tenants.cache.store.apply(twin, tenants.cache.now, &op, |it, _| it),
+            tenants.cache.store.apply(twin, tenants.cache.now, &op, |outcome, _| outcome),
             Outcome::NoRoom
         );
     }
@@ -304,7 +308,10 @@ fn writes_and_touches_get_at_most_the_longest_ttl() {
         ("other", expiring(b"v", Expiry::Never), Expiry::Never),
     ] {
         cache.apply(key.as_bytes(), &op);
-        assert_eq!(cache.store.peek(hashed(key), cache.now, |it| it.meta().expiry), Some(expected));
+        assert_eq!(
+            cache.store.peek(hashed(key), cache.now, |item| item.meta().expiry),
+            Some(expected)
+        );
     }
 }
 
@@ -376,7 +383,8 @@ fn items_that_grow_stay_within_the_maximum() {
 #[test]
 fn items_make_room_once_another_node_is_their_primary() {
     let tenants = Tenants::new("jobs,prefix=j:,max=4m,when-full=refuse,copies=hot");
-    let items = (0..5000).find(|&it| tenants.set("j:", it, 1000) == Outcome::NoRoom).unwrap();
+    let items =
+        (0..5000).find(|&number| tenants.set("j:", number, 1000) == Outcome::NoRoom).unwrap();
     (0..2).for_each(|_| tenants.cache.crawl_all());
     tenants.share_slots();
     tenants.cache.crawl_all();
@@ -446,7 +454,7 @@ fn a_missing_hot_replica_is_wanted_at_its_second_report() {
 #[test]
 #[ignore = "full suite"]
 fn many_namespaces_hit_about_as_often_as_none() {
-    let definitions: Vec<_> = (0..50).map(|it| format!("n{it},prefix={it}:")).collect();
+    let definitions: Vec<_> = (0..50).map(|number| format!("n{number},prefix={number}:")).collect();
     let [plain, split] = [String::new(), definitions.join(" ")].map(|definitions| {
         let tenants = Tenants::new(&definitions);
         let mut random = Random::new(3);
@@ -495,8 +503,11 @@ fn the_accounts_stay_right_under_random_changes() {
         tenants.cache.store.crawl(tenants.cache.now, 2000);
     }
     let store = &tenants.cache.store;
-    assert_eq!(store.namespace_stats().iter().map(|it| it.items).sum::<u64>(), store.stats().items);
+    assert_eq!(
+        store.namespace_stats().iter().map(|stats| stats.items).sum::<u64>(),
+        store.stats().items
+    );
     store.raise_floor(store.last_version());
     (0..2).for_each(|_| tenants.cache.crawl_all());
-    assert!(store.namespace_stats().iter().all(|it| it.items == 0 && it.bytes == 0));
+    assert!(store.namespace_stats().iter().all(|stats| stats.items == 0 && stats.bytes == 0));
 }

@@ -73,8 +73,8 @@ fn copy_of(cache: &TestCache) -> Store {
         let mut value = Vec::new();
         found.append_value(&mut value);
         let version = meta.version;
-        let lease = meta.recache;
-        let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: &value };
+        let recache = meta.recache;
+        let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: &value };
         let copied = ReplicatedItem { version, expiry: meta.expiry, body: Some(body) };
         let hash = KeyHash::new(SEED, key.bytes());
         assert_eq!(copy.merge(HashedKey { key, hash }, NOW, &copied), MergeOutcome::Stored);

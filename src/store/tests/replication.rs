@@ -11,18 +11,18 @@ use std::collections::BTreeSet;
 
 /// Merges a copy that was written this many milliseconds in the future.
 fn merge(cache: &TestCache, key: &[u8], ahead_ms: u64) -> MergeOutcome {
-    merge_with_lease(cache, key, ahead_ms, RecacheState::default())
+    merge_with_recache(cache, key, ahead_ms, RecacheState::default())
 }
 
-fn merge_with_lease(
+fn merge_with_recache(
     cache: &TestCache,
     key: &[u8],
     ahead_ms: u64,
-    lease: RecacheState,
+    recache: RecacheState,
 ) -> MergeOutcome {
     let at = Timestamp::from_unix_ms(NOW.unix_ms() + ahead_ms);
     let version = Version::end_of(at);
-    let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
+    let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
     let copied = ReplicatedItem { version, expiry: Expiry::from_word(0), body: Some(body) };
     let key = HashedKey::new(SEED, Key::new(key).unwrap());
     cache.store.merge(key, NOW, &copied)
@@ -49,9 +49,9 @@ fn replicated_writes_are_accepted_despite_clock_skew() {
     assert!(cache.version(b"key").unwrap() < 1 << 63);
 }
 
-/// The copy that names a lease winner may overtake an earlier copy.
+/// The copy that names a recache winner may overtake an earlier copy.
 #[test]
-fn lease_winner_is_remembered_until_the_next_write() {
+fn recache_winner_is_remembered_until_the_next_write() {
     let cache = TestCache::new(64 << 20);
     let won = RecacheState { stale: true, won: true };
     let before = RecacheState { stale: true, won: false };
@@ -60,10 +60,10 @@ fn lease_winner_is_remembered_until_the_next_write() {
         let key = Key::new(b"key").unwrap();
         cache.store.peek(HashedKey { key, hash }, NOW, |found| found.meta().recache.won)
     };
-    merge_with_lease(&cache, b"key", 0, won);
-    assert_eq!(merge_with_lease(&cache, b"key", 0, before), MergeOutcome::Stored);
+    merge_with_recache(&cache, b"key", 0, won);
+    assert_eq!(merge_with_recache(&cache, b"key", 0, before), MergeOutcome::Stored);
     assert_eq!(has_won(), Some(true));
-    assert_eq!(merge_with_lease(&cache, b"key", 1, before), MergeOutcome::Stored);
+    assert_eq!(merge_with_recache(&cache, b"key", 1, before), MergeOutcome::Stored);
     assert_eq!(has_won(), Some(false));
 }
 
@@ -76,8 +76,8 @@ fn writes_with_equal_versions_converge() {
             let cache = TestCache::new(64 << 20);
             for (value, expiry) in [(first, 0), (second, 0)] {
                 let version = Version::end_of(NOW);
-                let lease = RecacheState::default();
-                let body = ReplicatedBody { flags: 0, cas: version.0, lease, value };
+                let recache = RecacheState::default();
+                let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value };
                 let copied =
                     ReplicatedItem { version, expiry: Expiry::from_word(expiry), body: Some(body) };
                 let hash = KeyHash::new(SEED, b"key");
@@ -97,8 +97,8 @@ fn a_later_expiry_revives_a_locally_expired_item() {
     let key = Key::new(b"key").unwrap();
     let merge = |seconds, at| {
         let version = Version::end_of(NOW);
-        let lease = RecacheState::default();
-        let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
+        let recache = RecacheState::default();
+        let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
         let copied =
             ReplicatedItem { version, expiry: Expiry::after(seconds, NOW), body: Some(body) };
         cache.store.merge(HashedKey { key, hash }, at, &copied)
@@ -120,8 +120,8 @@ fn digests_ignore_expiry() {
     let copies = [Expiry::Never, Expiry::after(10, NOW), Expiry::after(3600, NOW)].map(|expiry| {
         let cache = TestCache::new(64 << 20);
         let version = Version::end_of(NOW);
-        let lease = RecacheState::default();
-        let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
+        let recache = RecacheState::default();
+        let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
         assert_eq!(cache.store.merge(HashedKey { key, hash }, NOW, &copied), MergeOutcome::Stored);
         cache
@@ -147,8 +147,8 @@ fn delete_wins_over_a_write_with_the_same_version() {
         let key = Key::new(b"key").unwrap();
         let version = Version::end_of(NOW);
         let expiry = Expiry::from_word(0);
-        let lease = RecacheState::default();
-        let body = ReplicatedBody { flags: 0, cas: version.0, lease, value: b"value" };
+        let recache = RecacheState::default();
+        let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
         let mut copies = [
             ReplicatedItem { version, expiry, body: Some(body) },
             ReplicatedItem { version, expiry, body: None },

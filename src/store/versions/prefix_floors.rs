@@ -48,7 +48,8 @@ impl Store {
     /// returns. An `append` in between would lift an old value above that floor.
     fn with_writes_held(&self, raise: impl FnOnce(Version) -> Version) -> Version {
         let mut stripes: Vec<_> = self.stripes.iter().map(lock).collect();
-        let floor = raise(stripes.iter().map(|it| it.last_version()).max().unwrap_or_default());
+        let floor =
+            raise(stripes.iter().map(|stripe| stripe.last_version()).max().unwrap_or_default());
         for stripe in &mut stripes {
             stripe.advance_clock(floor);
         }
@@ -60,7 +61,8 @@ impl Store {
     #[must_use]
     pub fn has_room_to_flush(&self, prefix: &[u8]) -> bool {
         let entries = &self.shared.prefix_floors.list.load().entries;
-        entries.len() < PREFIX_FLOORS_MAX || entries.iter().any(|it| it.prefix.starts_with(prefix))
+        entries.len() < PREFIX_FLOORS_MAX
+            || entries.iter().any(|entry| entry.prefix.starts_with(prefix))
     }
 
     /// Counts the times that the floor of a prefix was raised.
@@ -150,7 +152,8 @@ impl PrefixFloors {
         }
         let list = self.list.load();
         let is_swept = |entry: &FloorEntry| entry.number <= sweep.last_number;
-        let unswept = list.entries.iter().filter(|it| !is_swept(it)).map(|it| it.floor.0).max();
+        let unswept =
+            list.entries.iter().filter(|entry| !is_swept(entry)).map(|entry| entry.floor.0).max();
         self.highest_unswept.store(unswept.unwrap_or(0), Ordering::Release);
         if let Some(floor) = list.highest_surplus_floor(sweep.last_number) {
             forget(floor);
@@ -203,7 +206,7 @@ impl FloorList {
             return;
         }
         let from = self.entries.partition_point(|entry| *entry.prefix < *prefix);
-        let longer = self.entries[from..].partition_point(|it| it.prefix.starts_with(prefix));
+        let longer = self.entries[from..].partition_point(|entry| entry.prefix.starts_with(prefix));
         self.entries.extract_if(from..from + longer, |entry| entry.floor <= floor).for_each(drop);
         self.last_number += 1;
         let number = self.last_number;
@@ -212,7 +215,8 @@ impl FloorList {
 
     /// The highest of the oldest floors that are too many, among the entries up to a number.
     fn highest_surplus_floor(&self, number_max: u64) -> Option<Version> {
-        let surplus = self.entries.len().checked_sub(PREFIX_FLOORS_KEPT).filter(|&it| it > 0)?;
+        let surplus =
+            self.entries.len().checked_sub(PREFIX_FLOORS_KEPT).filter(|&surplus| surplus > 0)?;
         let swept = self.entries.iter().filter(|entry| entry.number <= number_max);
         let mut floors: Vec<u64> = swept.map(|entry| entry.floor.0).collect();
         floors.sort_unstable();

@@ -129,7 +129,7 @@ impl Store {
             let record = Record::at(segment, word);
             checked += 1;
             if !record.is_dead() && !shared.is_removable(record, now) {
-                segment.note_expiry(record.expiry());
+                segment.cover_expiry(record.expiry());
             } else if !record.is_dead() {
                 let place = Place::new(from.segment, word);
                 log.counts_mut().crawled += 1;
@@ -152,7 +152,8 @@ mod tests {
     fn a_step_is_bounded_even_if_it_skips_every_segment() {
         let cache = TestCache::new(1 << 30);
         // Many namespaces have many small segments.
-        let namespaces: Vec<String> = (0..60).map(|it| format!("n{it},prefix={it}:")).collect();
+        let namespaces: Vec<String> =
+            (0..60).map(|number| format!("n{number},prefix={number}:")).collect();
         cache.store.set_namespaces(&namespaces.join(" ").parse::<NamespaceList>().unwrap().into());
         while cache.store.crawler.locked().regrouping_rounds > 0 {
             cache.store.crawl(NOW, u64::MAX);

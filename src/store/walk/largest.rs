@@ -99,7 +99,7 @@ impl Store {
                     continue;
                 }
                 let len = record.value_len();
-                segment.note_value_len(len);
+                segment.cover_value_len(len);
                 if largest.admits(len as u64) {
                     largest.add(len as u64, record.key(&mut KeyRoom::new()).bytes());
                 }
