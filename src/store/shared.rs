@@ -147,7 +147,7 @@ impl StoreShared {
     }
 
     /// The time used for the versions of writes: see
-    /// [`Store::version_time`](crate::Store::version_time).
+    /// [`version_time`](crate::StoreVersions::version_time).
     #[inline]
     pub(crate) fn version_time(&self, now: Timestamp) -> Timestamp {
         now.after_ms(self.lead_ms.load(Ordering::Relaxed))

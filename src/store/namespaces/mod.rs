@@ -7,9 +7,8 @@ use crate::log::queue_id::GroupId;
 use crate::namespaces::retention::Retention;
 use crate::state::{Store, lock};
 use crate::stats::NamespaceStats;
-use ringcached_namespace::{Copies, NAMESPACE_IDS, NamespaceId, NamespaceTable};
+use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceTable};
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
 use std::sync::Arc;
 
@@ -31,15 +30,6 @@ impl Store {
     #[must_use]
     pub fn namespaces(&self) -> NamespaceTable {
         self.retention.locked().table().clone()
-    }
-
-    /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
-    /// that do not ask for all copies, and only for the order of eviction.
-    pub fn set_replica_slots(&self, slots: Arc<[bool]>) {
-        if slots != self.retention.locked().replica_slots() {
-            self.change_retention(None, Some(slots));
-            self.crawler.locked().regroup_all();
-        }
     }
 
     /// Gives all stripes the rules for the present memory limit, with whatever else has changed.
@@ -69,17 +59,6 @@ impl Store {
             }
         }
         all
-    }
-
-    /// Of items that were read elsewhere and are missing here, keeps those that deserve a hot replica:
-    /// they were reported or evicted only a short while ago.
-    pub(crate) fn retain_worth_refilling(&self, missing: &mut Vec<KeyHash>) {
-        let retention = Arc::clone(&self.retention.locked());
-        missing.retain(|&hash| {
-            retention.table().has_copies(Copies::Hot)
-                && retention.is_replica_of(self.shared.digests.slot(hash))
-                && self.stripe(hash).log_mut().remember_missing_replica(hash)
-        });
     }
 
     /// Evicts from the other stripes what a write of `bytes` has taken beyond its namespace's maximum.

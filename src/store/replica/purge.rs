@@ -26,58 +26,79 @@ pub struct Purged {
 /// meanwhile.
 const LARGE_BYTES_PER_STEP: usize = 4 << 20;
 
-impl Store {
-    /// A version that no present item exceeds, and that all later writes do.
-    pub fn present_fence(&self) -> Version {
-        let last = self.last_version();
-        self.advance_clocks(last);
-        last
-    }
+/// Hides and removes the items that a node may no longer serve.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreRetirement<'a> {
+    store: &'a Store,
+}
 
+impl Store {
+    /// The operations that give up slots and keys.
+    #[inline]
+    #[must_use]
+    pub fn retirement(&self) -> StoreRetirement<'_> {
+        StoreRetirement { store: self }
+    }
+}
+
+impl StoreRetirement<'_> {
     /// Hides the items of these slots up to a version, from readers and from other nodes, until a purge
     /// removes them. Meanwhile the slots take no copies that are as old.
-    pub fn retire(&self, slots: impl Iterator<Item = u32>, up_to: Version) {
-        slots.for_each(|slot| self.shared.retired.add(slot, up_to));
+    pub fn retire(self, slots: impl Iterator<Item = u32>, up_to: Version) {
+        slots.for_each(|slot| self.store.shared.retired.add(slot, up_to));
     }
 
-    /// Like [`Store::retire`], for items that have not moved to other nodes. They count as dropped.
-    pub fn drop_slots(&self, slots: impl Iterator<Item = u32>, up_to: Version, reason: DropReason) {
-        self.retire(slots.inspect(|&slot| self.shared.retired.set_reason(slot, reason)), up_to);
+    /// Like [`Self::retire`], for items that have not moved to other nodes. They count as dropped.
+    pub fn drop_slots(self, slots: impl Iterator<Item = u32>, up_to: Version, reason: DropReason) {
+        self.retire(
+            slots.inspect(|&slot| self.store.shared.retired.set_reason(slot, reason)),
+            up_to,
+        );
     }
 
     /// The items that were dropped for this reason, and have been removed since.
     #[must_use]
-    pub fn dropped(&self, reason: DropReason) -> u64 {
-        self.shared.retired.dropped(reason)
+    pub fn dropped(self, reason: DropReason) -> u64 {
+        self.store.shared.retired.dropped(reason)
     }
 
     /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
     /// or prefixes.
-    pub fn retire_keys(&self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
-        self.shared.retired.add_keys(None, fingerprints, prefixes, self.present_fence());
+    pub fn retire_keys(self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
+        self.store.shared.retired.add_keys(
+            None,
+            fingerprints,
+            prefixes,
+            self.store.versions().present_fence(),
+        );
     }
 
-    /// Like [`Store::retire_keys`], but only in these slots, which are in order.
-    pub fn retire_keys_in(&self, slots: Vec<u32>, fingerprints: &[u32]) {
-        self.shared.retired.add_keys(Some(slots.into()), fingerprints, &[], self.present_fence());
+    /// Like [`Self::retire_keys`], but only in these slots, which are in order.
+    pub fn retire_keys_in(self, slots: Vec<u32>, fingerprints: &[u32]) {
+        self.store.shared.retired.add_keys(
+            Some(slots.into()),
+            fingerprints,
+            &[],
+            self.store.versions().present_fence(),
+        );
     }
 
     /// Hides the items of each slot up to its version in this list, and shows all others again. Only
-    /// [`Store::list`] shows hidden items. Writes replace them as usual.
-    pub fn set_hidden(&self, up_to: Vec<Version>) {
-        self.shared.retired.set_hidden(up_to);
+    /// [`list`](crate::StoreReplica::list) shows hidden items. Writes replace them as usual.
+    pub fn set_hidden(self, up_to: Vec<Version>) {
+        self.store.shared.retired.set_hidden(up_to);
     }
 
     /// Whether a slot may still have retired items.
     #[must_use]
-    pub fn is_retired(&self, slot: u32) -> bool {
-        self.shared.retired.has_slot(slot)
+    pub fn is_retired(self, slot: u32) -> bool {
+        self.store.shared.retired.has_slot(slot)
     }
 
     /// Lets all slots take copies of any age again. Call it from the thread that retires slots, after
     /// a whole purge: retired items that are still there would reappear.
-    pub fn end_retirement(&self) {
-        self.shared.retired.clear();
+    pub fn end_retirement(self) {
+        self.store.shared.retired.clear();
     }
 
     /// Removes some items and tombstones that are retired, continuing
@@ -85,9 +106,9 @@ impl Store {
     /// [`Store::crawl`] frees empty segments.
     ///
     /// The walk reaches every item that exists from its beginning to its end.
-    pub fn purge(&self, walk: &mut FullWalk) -> Purged {
+    pub fn purge(self, walk: &mut FullWalk) -> Purged {
         let mut items = 0;
-        let more = self.advance_walk(walk, |from| {
+        let more = self.store.advance_walk(walk, |from| {
             let (reached, next, removed) = self.purge_segment(from);
             items = removed;
             (reached, next)
@@ -97,8 +118,8 @@ impl Store {
 
     /// Purges part of a segment. Returns the position it reached, where to continue in the segment,
     /// and how many items it removed.
-    fn purge_segment(&self, from: WalkPosition) -> (WalkPosition, Option<WalkPosition>, usize) {
-        let purged = self.with_locked_segment(from.segment, |log, segment| {
+    fn purge_segment(self, from: WalkPosition) -> (WalkPosition, Option<WalkPosition>, usize) {
+        let purged = self.store.with_locked_segment(from.segment, |log, segment| {
             let from = from.within(segment);
             let place = Place::new(from.segment, from.word);
             let (word, removed) = self.purge_records(log, segment, place);
@@ -110,8 +131,8 @@ impl Store {
 
     /// Removes the retired items among some records of a segment, starting at `from`.
     /// Returns the word it reached, and how many items it removed.
-    fn purge_records(&self, log: &mut RecordLog, segment: &Segment, from: Place) -> (u32, usize) {
-        let shared = &self.shared;
+    fn purge_records(self, log: &mut RecordLog, segment: &Segment, from: Place) -> (u32, usize) {
+        let shared = &self.store.shared;
         let mut place = from;
         let mut removed = 0;
         let large_bytes_min = log.large_bytes().saturating_sub(LARGE_BYTES_PER_STEP);

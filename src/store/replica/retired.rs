@@ -81,9 +81,9 @@ impl RetiredKeys {
 /// What has retired an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetiredBy {
-    /// [`Store::retire_keys`](crate::Store::retire_keys).
+    /// [`retire_keys`](crate::StoreRetirement::retire_keys).
     Key,
-    /// [`Store::retire`](crate::Store::retire), for this slot.
+    /// [`retire`](crate::StoreRetirement::retire), for this slot.
     Slot(u32),
 }
 

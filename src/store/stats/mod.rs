@@ -88,9 +88,7 @@ pub struct MissCounts {
     pub evicted: u64,
     /// The item was flushed.
     pub flushed: u64,
-    /// All copies of the item were lost: see [`Store::mark_slots_lost`].
-    ///
-    /// [`Store::mark_slots_lost`]: crate::Store::mark_slots_lost
+    /// All copies of the item were lost: see [`mark_slots_lost`](crate::StoreReplica::mark_slots_lost).
     pub lost: u64,
 }
 

@@ -35,7 +35,7 @@ fn a_first_expiry_keeps_the_token_that_the_client_chose() {
     cache.apply(b"k", &Op::Store(write));
     cache.apply(b"k", &Op::Touch(Expiry::after(5, NOW)));
     assert_eq!(
-        cache.store.find(KeyHash::new(super::SEED, b"k"), NOW, |_, item| item.meta().cas),
+        cache.store.replica().find(KeyHash::new(super::SEED, b"k"), NOW, |_, item| item.meta().cas),
         Some(7)
     );
 }
@@ -101,7 +101,7 @@ fn the_crawler_removes_items_flushed_mid_crawl() {
     }
     cache.now = later(11);
     assert!(!cache.store.crawl(cache.now, 25_000).finished);
-    cache.store.flush(cache.now, cache.now);
+    cache.store.flushes().flush(cache.now, cache.now);
     cache.crawl_all();
     cache.crawl_all();
     assert_eq!(cache.store.stats().items, 0);
@@ -122,7 +122,7 @@ fn crawler_steps_are_bounded() {
 fn flush_removes_only_earlier_writes() {
     let mut cache = TestCache::new(8 << 20);
     cache.set(b"before", b"v");
-    cache.store.flush(cache.now, cache.now);
+    cache.store.flushes().flush(cache.now, cache.now);
     assert!(cache.get(b"before").is_none());
     // Both happen in the same millisecond.
     cache.set(b"after", b"v");
@@ -130,7 +130,7 @@ fn flush_removes_only_earlier_writes() {
     let add = store(StoreMode::Add, b"w");
     assert_eq!(cache.apply(b"before", &add), Outcome::Stored);
 
-    cache.store.flush(later(10), cache.now);
+    cache.store.flushes().flush(later(10), cache.now);
     cache.now = later(9);
     assert!(cache.get(b"after").is_some());
     cache.now = later(10);
@@ -144,12 +144,12 @@ fn flush_removes_only_earlier_writes() {
 fn asking_for_a_version_applies_a_due_flush() {
     let mut cache = TestCache::new(8 << 20);
     cache.set(b"k", b"v");
-    let floor = cache.store.flush_floor(cache.now);
-    cache.store.flush(later(10), cache.now);
+    let floor = cache.store.flushes().flush_floor(cache.now);
+    cache.store.flushes().flush(later(10), cache.now);
     cache.now = later(10);
     let hash = KeyHash(1);
     let key = Key::new(b"k").unwrap();
-    assert!(cache.store.version(HashedKey { key, hash }, cache.now) > floor);
+    assert!(cache.store.versions().version(HashedKey { key, hash }, cache.now) > floor);
     assert!(cache.get(b"k").is_none());
 }
 
@@ -160,14 +160,15 @@ fn flush_removes_remote_writes_since_the_previous_flush() {
     for behind_ms in [0, 5, 3_600_000] {
         let [one, other] = [0, 1].map(|_| TestCache::new(8 << 20));
         let now = Timestamp::from_unix_ms(one.now.unix_ms() - behind_ms);
-        one.store.keep_tombstones();
-        other.store.keep_tombstones();
-        let flush = |now| other.store.raise_floor(one.store.flush(now, now).unwrap());
+        one.store.replica().keep_tombstones();
+        other.store.replica().keep_tombstones();
+        let flush =
+            |now| other.store.flushes().raise_floor(one.store.flushes().flush(now, now).unwrap());
         flush(other.now);
         for number in 0..100 {
             other.set(&key(number), b"v");
         }
-        one.store.observe_time(other.now, now);
+        one.store.versions().observe_time(other.now, now);
         flush(now);
         assert!((0..100).all(|number| other.get(&key(number)).is_none()), "{behind_ms}");
         // Flushes alone do not drive the clocks ahead.
@@ -188,11 +189,11 @@ fn two_nodes_do_not_push_each_others_clocks_forward() {
     for tenths_ms in 0..10_000 {
         let [now, others_now] =
             [tenths_ms, tenths_ms + 5].map(|tenths_ms| NOW.after_ms(tenths_ms / 10));
-        one.observe_time(other.version_time(others_now), now);
-        other.observe_time(one.version_time(now), others_now);
+        one.versions().observe_time(other.versions().version_time(others_now), now);
+        other.versions().observe_time(one.versions().version_time(now), others_now);
     }
     let now = later(1);
-    assert!(one.version_time(now).unix_ms() <= now.unix_ms() + 1);
+    assert!(one.versions().version_time(now).unix_ms() <= now.unix_ms() + 1);
 }
 
 #[test]
@@ -216,7 +217,7 @@ fn a_walk_detects_a_reused_segment() {
     let mut at = cache.store.walk(WalkPosition::default(), cache.now, |_, _| ());
     let segments = cache.store.stats().segments;
     cache.now = later(1);
-    cache.store.flush(cache.now, cache.now);
+    cache.store.flushes().flush(cache.now, cache.now);
     cache.crawl_all();
     assert!(cache.store.stats().segments < segments / 2, "most segments are freed");
     cache.now = later(2);

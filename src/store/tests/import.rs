@@ -19,7 +19,7 @@ const SET: Op<'_> = Op::Store(StoreOp {
 
 fn new_store() -> Store {
     let store = Store::new(&config(8 << 20), NOW);
-    store.keep_tombstones();
+    store.replica().keep_tombstones();
     store
 }
 
@@ -57,7 +57,7 @@ fn a_flush_of_a_prefix_takes_its_items_and_keeps_earlier_imports_out() {
     for key in ["a:1", "a:2", "b:1"] {
         apply(&store, key, &SET, NOW);
     }
-    store.flush_prefixes(&[b"a:"], store.next_floor(NOW));
+    store.flushes().flush_prefixes(&[b"a:"], store.flushes().next_floor(NOW));
     apply(&store, "a:2", &SET, NOW);
     let present = ["a:1", "a:2", "b:1"].map(|key| store.peek(hashed(key), NOW, |_| ()).is_some());
     assert_eq!(present, [false, true, true]);

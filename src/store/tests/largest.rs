@@ -72,7 +72,7 @@ fn deleted_and_flushed_values_are_not_reported() {
     assert_eq!(cache.store.largest(1, cache.now), [(b"largest".to_vec(), 100_000)]);
     cache.apply(b"largest", &delete());
     assert_eq!(checked_lengths(&cache, 200), [1000; 100]);
-    cache.store.flush(cache.now, cache.now);
+    cache.store.flushes().flush(cache.now, cache.now);
     assert!(cache.store.largest(10, cache.now).is_empty());
 }
 

@@ -142,7 +142,7 @@ fn a_full_store_refuses_writes_if_eviction_is_off() {
         ..config(8 << 20)
     }));
     let with_tombstones = TestCache::with(&StoreConfig { evicts: false, ..config(8 << 20) });
-    with_tombstones.store.keep_tombstones();
+    with_tombstones.store.replica().keep_tombstones();
     assert_refuses_until_items_are_deleted(&with_tombstones);
 }
 
@@ -339,7 +339,7 @@ fn a_small_working_set_with_changing_sizes_uses_little_memory() {
 fn tombstones_evict_no_items() {
     for evicts in [true, false] {
         let cache = TestCache::with(&StoreConfig { evicts, ..config(MEMORY) });
-        cache.store.keep_tombstones();
+        cache.store.replica().keep_tombstones();
         let items = 30_000;
         for number in 0..items {
             cache.set(&key(number), &value_of(number, 0, 200));
@@ -374,7 +374,9 @@ fn replicas_keep_items_that_are_read_on_the_primary() {
         set([&primary, &copy], number);
         primary.get(&key(number % hot));
         if number % 1000 == 0 {
-            copy.store.mark_recently_read(&primary.store.take_recent_reads(), copy.now);
+            copy.store
+                .read_reports()
+                .mark_recently_read(&primary.store.read_reports().take_recent_reads(), copy.now);
             for owner in [&mut primary, &mut copy] {
                 owner.now = owner.now.after_ms(100);
             }
@@ -391,13 +393,13 @@ fn reads_are_recorded_once_a_second_and_only_when_memory_fills() {
     let reads = |cache: &TestCache| {
         cache.get(b"key");
         cache.get(b"key");
-        cache.store.take_recent_reads().len()
+        cache.store.read_reports().take_recent_reads().len()
     };
     assert_eq!((reads(&cache), reads(&cache)), (0, 0), "there is room for all");
     for number in 0..40_000 {
         cache.set(&key(number), &value_of(number, 0, 200));
     }
-    let _ = cache.store.take_recent_reads();
+    let _ = cache.store.read_reports().take_recent_reads();
     cache.set(b"key", b"value");
     assert_eq!((reads(&cache), reads(&cache)), (1, 0));
     cache.now = cache.now.after_ms(1000);

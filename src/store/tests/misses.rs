@@ -111,7 +111,7 @@ fn flushed_items_count_as_flushed_even_after_removal() {
     for crawls in [false, true] {
         let cache = TestCache::new(64 << 20);
         set_all(&cache, &store(StoreMode::Set, b"v"));
-        cache.store.flush(NOW, NOW);
+        cache.store.flushes().flush(NOW, NOW);
         if crawls {
             cache.crawl_all();
         }
@@ -137,7 +137,7 @@ fn deleted_keys_are_absent() {
     for tombstones in [false, true] {
         let mut cache = TestCache::new(64 << 20);
         if tombstones {
-            cache.store.keep_tombstones();
+            cache.store.replica().keep_tombstones();
         }
         set_all(&cache, &expiring(b"v", Expiry::after(10, NOW)));
         cache.now = later(11);
@@ -153,7 +153,7 @@ fn deleted_keys_are_absent() {
 fn misses_in_lost_slots_count_as_lost_for_ten_minutes() {
     let mut cache = TestCache::new(64 << 20);
     let slot = |key: &[u8]| (KeyHash::new(SEED, key).0 >> 52) as u32;
-    cache.store.mark_slots_lost((0..2048).chain([u32::MAX]), NOW);
+    cache.store.replica().mark_slots_lost((0..2048).chain([u32::MAX]), NOW);
     cache.now = later(599);
     let read_half = |is_lost: bool| {
         misses(&cache, |key| {

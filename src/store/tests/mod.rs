@@ -149,5 +149,8 @@ pub(crate) fn is_value_of(key: u64, value: &[u8]) -> bool {
 }
 
 fn retire_all_but(store: &Store, is_kept: impl Fn(u32) -> bool) {
-    store.retire((0..store.slots()).filter(|&slot| !is_kept(slot)), store.present_fence());
+    store.retirement().retire(
+        (0..store.replica().slots()).filter(|&slot| !is_kept(slot)),
+        store.versions().present_fence(),
+    );
 }

@@ -109,12 +109,12 @@ fn assert_digests_match_contents(cache: &TestCache, model: &Model) {
     slots.sort_unstable();
     slots.dedup();
     let other = (0..1 << 12).filter(|slot| slots.binary_search(slot).is_err());
-    assert!(other.into_iter().all(|slot| cache.store.digest(slot) == Some(0)));
-    assert!(slots.iter().all(|&slot| cache.store.digest(slot) != Some(0)));
+    assert!(other.into_iter().all(|slot| cache.store.replica().digest(slot) == Some(0)));
+    assert!(slots.iter().all(|&slot| cache.store.replica().digest(slot) != Some(0)));
     for key in model.0.keys() {
         assert_eq!(cache.apply(key, &delete()), Outcome::Deleted);
     }
-    assert!((0..1 << 12).all(|slot| cache.store.digest(slot) == Some(0)));
+    assert!((0..1 << 12).all(|slot| cache.store.replica().digest(slot) == Some(0)));
     assert_eq!(cache.store.stats().items, 0);
     assert_eq!(cache.store.stats().bytes, 0);
 }

@@ -78,11 +78,13 @@ impl Tenants {
     /// Makes this node the replica of every other slot.
     fn share_slots(&self) {
         let store = &self.cache.store;
-        store.set_replica_slots((0..store.slots()).map(|slot| slot % 2 == 1).collect());
+        store
+            .replica()
+            .set_replica_slots((0..store.replica().slots()).map(|slot| slot % 2 == 1).collect());
     }
 
     fn is_replica(&self, key: &[u8]) -> bool {
-        self.cache.store.slot(KeyHash::new(SEED, key)) % 2 == 1
+        self.cache.store.replica().slot(KeyHash::new(SEED, key)) % 2 == 1
     }
 }
 
@@ -224,7 +226,7 @@ fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
     let copy =
         ReplicatedItem { version: Version::end_of(*now), expiry: Expiry::Never, body: Some(body) };
     let merged = (0..1000).filter(|&number| {
-        store.merge(hashed(&key("j:copy", number)), *now, &copy) == MergeOutcome::Stored
+        store.replica().merge(hashed(&key("j:copy", number)), *now, &copy) == MergeOutcome::Stored
     });
     assert!((200..260).contains(&merged.count()), "copies may take a quarter more");
 
@@ -232,7 +234,7 @@ fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
     tenants.cache.crawl_all();
     assert_eq!(tenants.count("j:", 0..items), items);
     tenants.fill("j:", 0..10, 900);
-    store.raise_floor(store.last_version());
+    store.flushes().raise_floor(store.versions().last_version());
     tenants.fill("j:new", 0..700, 1000);
 }
 
@@ -249,7 +251,7 @@ fn a_namespace_that_begins_to_refuse_cannot_hold_on_to_all_memory() {
 fn flushed_items_do_not_use_up_a_minimum() {
     let tenants = Tenants::new("kept,prefix=k:,min=8m");
     tenants.flood("k:old", 1000);
-    tenants.cache.store.raise_floor(tenants.cache.store.last_version());
+    tenants.cache.store.flushes().raise_floor(tenants.cache.store.versions().last_version());
     tenants.fill("k:", 0..5000, 1000);
     tenants.flood("other:", 1000);
     assert_eq!(tenants.count("k:", 0..5000), 5000);
@@ -284,7 +286,7 @@ fn a_namespace_cannot_use_up_the_locks_of_another() {
 #[test]
 fn a_key_with_the_same_index_entry_does_not_replace_a_protected_item() {
     let tenants = Tenants::new("kept,prefix=k:,min=1m");
-    tenants.cache.store.keep_tombstones();
+    tenants.cache.store.replica().keep_tombstones();
     tenants.fill("k:", 0..1, 100);
     let twin = HashedKey { hash: KeyHash(hashed("k:0").hash.0 ^ 1 << 60), ..hashed("twin") };
     for op in [store(StoreMode::Set, b"x"), delete()] {
@@ -422,9 +424,13 @@ fn spare_replicas_do_not_use_up_a_minimum() {
 fn reads_of_mirrors_are_recorded_only_for_hot_replicas() {
     for (definitions, expected) in [("default,copies=hot", 1), ("default,copies=1", 0)] {
         let Tenants { cache, table } = Tenants::new(definitions);
-        assert_eq!(cache.store.take_reported_reads(&table), []);
-        cache.store.report_read(hashed("key").hash);
-        assert_eq!(cache.store.take_reported_reads(&table).len(), expected, "{definitions}");
+        assert_eq!(cache.store.read_reports().take_reported_reads(&table), []);
+        cache.store.read_reports().report_read(hashed("key").hash);
+        assert_eq!(
+            cache.store.read_reports().take_reported_reads(&table).len(),
+            expected,
+            "{definitions}"
+        );
     }
 }
 
@@ -446,7 +452,8 @@ fn a_missing_hot_replica_is_wanted_at_its_second_report() {
     tenants.flood("a:", 1000);
     let keys: Vec<_> = (0..20).map(|number| key("read", number)).collect();
     let hashes: Vec<_> = keys.iter().map(|key| hashed(key).hash).collect();
-    let report = || tenants.cache.store.mark_recently_read(&hashes, tenants.cache.now).len();
+    let report =
+        || tenants.cache.store.read_reports().mark_recently_read(&hashes, tenants.cache.now).len();
     assert_eq!(report(), 0);
     assert_eq!(report(), keys.iter().filter(|key| tenants.is_replica(key.as_bytes())).count());
 }
@@ -482,7 +489,7 @@ fn the_accounts_stay_right_under_random_changes() {
     ];
     let mut tenants = Tenants::new("");
     tenants.share_slots();
-    tenants.cache.store.keep_tombstones();
+    tenants.cache.store.replica().keep_tombstones();
     let mut random = Random::new(4);
     for _ in 0..40 {
         tenants.change_to(lists[random.below(3) as usize]);
@@ -507,7 +514,7 @@ fn the_accounts_stay_right_under_random_changes() {
         store.namespace_stats().iter().map(|stats| stats.items).sum::<u64>(),
         store.stats().items
     );
-    store.raise_floor(store.last_version());
+    store.flushes().raise_floor(store.versions().last_version());
     (0..2).for_each(|_| tenants.cache.crawl_all());
     assert!(store.namespace_stats().iter().all(|stats| stats.items == 0 && stats.bytes == 0));
 }

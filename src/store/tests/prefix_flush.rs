@@ -6,7 +6,10 @@ use crate::{MergeOutcome, PREFIX_FLOORS_MAX};
 use ringcached_protocol::item::{Expiry, HashedKey, Key, ReplicatedItem, Version};
 
 fn flush(cache: &TestCache, prefix: &str) -> Version {
-    cache.store.flush_prefixes(&[prefix.as_bytes()], cache.store.next_floor(cache.now))
+    cache
+        .store
+        .flushes()
+        .flush_prefixes(&[prefix.as_bytes()], cache.store.flushes().next_floor(cache.now))
 }
 
 fn sweep(cache: &mut TestCache) {
@@ -28,31 +31,34 @@ fn a_swept_floor_costs_reads_nothing_and_still_keeps_old_copies_out() {
     assert_eq!(cache.walk().into_keys().collect::<Vec<_>>(), [b"b:1"]);
     let key = HashedKey::new(SEED, Key::new(b"a:1").unwrap());
     let copy = ReplicatedItem { version, expiry: Expiry::Never, body: None };
-    assert_eq!(cache.store.merge(key, cache.now, &copy), MergeOutcome::Outdated);
+    assert_eq!(cache.store.replica().merge(key, cache.now, &copy), MergeOutcome::Outdated);
 }
 
 #[test]
 fn too_many_floors_are_forgotten_and_take_no_other_item_along() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     cache.set(b"0:key", b"old");
     cache.set(b"other", b"old");
     let mut floors = Vec::new();
     for prefix in (0..PREFIX_FLOORS_MAX).map(|number| format!("{number}:")) {
-        assert!(cache.store.has_room_to_flush(prefix.as_bytes()));
+        assert!(cache.store.flushes().has_room_to_flush(prefix.as_bytes()));
         cache.now = cache.now.after_ms(1);
         floors.push(flush(&cache, &prefix));
     }
-    assert!(!cache.store.has_room_to_flush(b"new:") && cache.store.has_room_to_flush(b"7:"));
+    assert!(
+        !cache.store.flushes().has_room_to_flush(b"new:")
+            && cache.store.flushes().has_room_to_flush(b"7:")
+    );
     sweep(&mut cache);
-    assert!(cache.store.has_room_to_flush(b"new:"));
+    assert!(cache.store.flushes().has_room_to_flush(b"new:"));
     assert_eq!(cache.walk().into_keys().collect::<Vec<_>>(), [b"other"]);
     let (forgotten, kept) = floors.split_at(PREFIX_FLOORS_MAX - PREFIX_FLOORS_KEPT);
-    assert_eq!(Some(&cache.store.forgotten().highest(0)), forgotten.last());
+    assert_eq!(Some(&cache.store.replica().forgotten().highest(0)), forgotten.last());
     // Another node still had this one.
-    cache.store.raise_prefix_floors(&[(b"0:", forgotten[0])]);
+    cache.store.flushes().raise_prefix_floors(&[(b"0:", forgotten[0])]);
     let mut passed_on = Vec::new();
-    cache.store.prefix_floors_since(0, &mut |_, floor| passed_on.push(floor));
+    cache.store.flushes().prefix_floors_since(0, &mut |_, floor| passed_on.push(floor));
     passed_on.sort_unstable();
     assert_eq!(passed_on, kept);
 }

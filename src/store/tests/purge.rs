@@ -36,7 +36,7 @@ fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
     let mut walk = FullWalk::default();
     let mut items = 0;
     loop {
-        let purged = store.purge(&mut walk);
+        let purged = store.retirement().purge(&mut walk);
         items += purged.items;
         if !purged.more {
             return items;
@@ -45,7 +45,7 @@ fn purge(store: &Store, is_kept: impl Fn(u32) -> bool) -> usize {
 }
 
 fn digests(store: &Store) -> Vec<u64> {
-    (0..1 << SLOT_BITS).map(|slot| store.digest(slot).unwrap()).collect()
+    (0..1 << SLOT_BITS).map(|slot| store.replica().digest(slot).unwrap()).collect()
 }
 
 fn dropped(digests: &[u64]) -> impl Iterator<Item = u64> {
@@ -77,7 +77,10 @@ fn copy_of(cache: &TestCache) -> Store {
         let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: &value };
         let copied = ReplicatedItem { version, expiry: meta.expiry, body: Some(body) };
         let hash = KeyHash::new(SEED, key.bytes());
-        assert_eq!(copy.merge(HashedKey { key, hash }, NOW, &copied), MergeOutcome::Stored);
+        assert_eq!(
+            copy.replica().merge(HashedKey { key, hash }, NOW, &copied),
+            MergeOutcome::Stored
+        );
         true
     }) {}
     copy
@@ -153,7 +156,7 @@ fn purge_reports_no_evictions_and_leaves_no_tombstones() {
 #[test]
 fn purge_removes_tombstones_of_dropped_slots() {
     let cache = TestCache::new(64 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     for key in keys(true).take(100).chain(keys(false).take(100)) {
         cache.set(&key, b"value");
         cache.apply(&key, &delete());
@@ -180,16 +183,16 @@ fn retired_items_are_gone_before_the_purge_reaches_them() {
     retire_all_but(&cache.store, is_kept);
     assert!(given_up[..10].iter().all(|key| cache.get(key).is_none()));
     assert_eq!(cache.walk().len(), kept.len());
-    assert!(cache.store.is_retired(slot_of(&given_up[0])));
+    assert!(cache.store.retirement().is_retired(slot_of(&given_up[0])));
 
     // The node stands in for the new owners, so the purge keeps all slots.
     cache.set(&given_up[10], b"new");
     purge(&cache.store, |_| true);
-    cache.store.end_retirement();
-    assert!(!cache.store.is_retired(slot_of(&given_up[0])));
+    cache.store.retirement().end_retirement();
+    assert!(!cache.store.retirement().is_retired(slot_of(&given_up[0])));
     assert_eq!(cache.walk().len(), kept.len() + 1);
     assert_eq!(cache.get(&given_up[10]).unwrap(), b"new");
-    let forgotten = |key: &Vec<u8>| cache.store.forgotten().highest(slot_of(key)).0;
+    let forgotten = |key: &Vec<u8>| cache.store.replica().forgotten().highest(slot_of(key)).0;
     assert!(given_up.iter().all(|key| forgotten(key) == 0), "the owners' copies are not in doubt");
 }
 
@@ -207,7 +210,7 @@ fn purge_steps_are_bounded() {
     let mut steps = 0;
     loop {
         let before = cache.store.stats();
-        let purged = cache.store.purge(&mut walk);
+        let purged = cache.store.retirement().purge(&mut walk);
         assert!(purged.items <= 500, "{} items", purged.items);
         let bytes = before.bytes - cache.store.stats().bytes;
         assert!(bytes < 6_000_000, "{bytes} bytes");
@@ -257,7 +260,7 @@ fn purge_finds_items_moved_by_compaction() {
         }
         let mut walk = FullWalk::default();
         retire_all_but(&cache.store, is_kept);
-        while cache.store.purge(&mut walk).more {
+        while cache.store.retirement().purge(&mut walk).more {
             for _ in 0..500 {
                 let value = vec![b's'; 200 + random.below(400) as usize];
                 cache.set(&kept_keys[random.below(30_000) as usize], &value);
@@ -349,11 +352,12 @@ fn retired_keys_lose_only_their_present_items() {
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
     cache
         .store
+        .retirement()
         .retire_keys(&[0, 1].map(|number| KeyHash::new(SEED, &key(number)).fingerprint()), &[]);
     cache.set(&key(1), b"new");
     assert_eq!(cache.walk().len(), 2);
     assert_eq!(purge(&cache.store, |_| true), 1);
-    cache.store.end_retirement();
+    cache.store.retirement().end_retirement();
     assert_eq!(
         [0, 1, 2].map(|number| cache.get(&key(number))),
         [None, Some(b"new".to_vec()), Some(b"old".to_vec())]
@@ -366,8 +370,14 @@ fn each_journal_retires_keys_only_in_its_own_slots() {
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
     let hashes = [0, 1, 2].map(|number| KeyHash::new(SEED, &key(number)));
     let fingerprints = hashes.map(KeyHash::fingerprint);
-    cache.store.retire_keys_in(vec![cache.store.slot(hashes[0])], &fingerprints[..2]);
-    cache.store.retire_keys_in(vec![cache.store.slot(hashes[1])], &fingerprints[2..]);
+    cache
+        .store
+        .retirement()
+        .retire_keys_in(vec![cache.store.replica().slot(hashes[0])], &fingerprints[..2]);
+    cache
+        .store
+        .retirement()
+        .retire_keys_in(vec![cache.store.replica().slot(hashes[1])], &fingerprints[2..]);
     assert_eq!([0, 1, 2].map(|number| cache.get(&key(number)).is_some()), [false, true, true]);
 }
 
@@ -376,26 +386,33 @@ fn dropped_items_are_counted_even_if_a_sync_finds_them_before_the_purge() {
     let cache = TestCache::new(16 << 20);
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
     let reason = crate::DropReason::Unjournaled;
-    cache.store.drop_slots(0..cache.store.slots(), cache.store.present_fence(), reason);
+    cache.store.retirement().drop_slots(
+        0..cache.store.replica().slots(),
+        cache.store.versions().present_fence(),
+        reason,
+    );
     let mut walk = FullWalk::default();
-    while cache.store.list(&mut walk, cache.now, |_, _, _| ()) {}
-    assert_eq!(cache.store.dropped(reason), 3);
+    while cache.store.replica().list(&mut walk, cache.now, |_, _, _| ()) {}
+    assert_eq!(cache.store.retirement().dropped(reason), 3);
 }
 
 #[test]
 fn hidden_items_come_back_unless_they_were_written_meanwhile() {
     let cache = TestCache::new(16 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
-    cache.store.set_hidden(vec![cache.store.present_fence(); 1 << SLOT_BITS]);
+    cache
+        .store
+        .retirement()
+        .set_hidden(vec![cache.store.versions().present_fence(); 1 << SLOT_BITS]);
     cache.apply(&key(0), &delete());
     cache.set(&key(1), b"new");
     purge(&cache.store, |_| true);
-    cache.store.end_retirement();
+    cache.store.retirement().end_retirement();
     cache.crawl_all();
     let values = || [0, 1, 2].map(|number| cache.get(&key(number)));
     assert_eq!(values(), [None, Some(b"new".to_vec()), None]);
-    assert_eq!(cache.store.find(KeyHash::new(SEED, &key(2)), NOW, |_, _| ()), None);
-    cache.store.set_hidden(Vec::new());
+    assert_eq!(cache.store.replica().find(KeyHash::new(SEED, &key(2)), NOW, |_, _| ()), None);
+    cache.store.retirement().set_hidden(Vec::new());
     assert_eq!(values(), [None, Some(b"new".to_vec()), Some(b"old".to_vec())]);
 }

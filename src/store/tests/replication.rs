@@ -25,7 +25,7 @@ fn merge_with_recache(
     let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
     let copied = ReplicatedItem { version, expiry: Expiry::from_word(0), body: Some(body) };
     let key = HashedKey::new(SEED, Key::new(key).unwrap());
-    cache.store.merge(key, NOW, &copied)
+    cache.store.replica().merge(key, NOW, &copied)
 }
 
 #[test]
@@ -81,7 +81,11 @@ fn writes_with_equal_versions_converge() {
                 let copied =
                     ReplicatedItem { version, expiry: Expiry::from_word(expiry), body: Some(body) };
                 let hash = KeyHash::new(SEED, b"key");
-                cache.store.merge(HashedKey { hash, key: Key::new(b"key").unwrap() }, NOW, &copied);
+                cache.store.replica().merge(
+                    HashedKey { hash, key: Key::new(b"key").unwrap() },
+                    NOW,
+                    &copied,
+                );
             }
             assert_eq!(cache.get(b"key").unwrap(), first.max(second));
             assert_eq!(cache.store.stats().items, 1);
@@ -101,7 +105,7 @@ fn a_later_expiry_revives_a_locally_expired_item() {
         let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
         let copied =
             ReplicatedItem { version, expiry: Expiry::after(seconds, NOW), body: Some(body) };
-        cache.store.merge(HashedKey { key, hash }, at, &copied)
+        cache.store.replica().merge(HashedKey { key, hash }, at, &copied)
     };
     assert_eq!(merge(10, NOW), MergeOutcome::Stored);
     let later = Timestamp::from_unix_ms(NOW.unix_ms() + 20_000);
@@ -116,14 +120,17 @@ fn a_later_expiry_revives_a_locally_expired_item() {
 fn digests_ignore_expiry() {
     let hash = KeyHash::new(SEED, b"key");
     let key = Key::new(b"key").unwrap();
-    let digest = |cache: &TestCache| cache.store.digest((hash.0 >> 52) as usize).unwrap();
+    let digest = |cache: &TestCache| cache.store.replica().digest((hash.0 >> 52) as usize).unwrap();
     let copies = [Expiry::Never, Expiry::after(10, NOW), Expiry::after(3600, NOW)].map(|expiry| {
         let cache = TestCache::new(64 << 20);
         let version = Version::end_of(NOW);
         let recache = RecacheState::default();
         let body = ReplicatedBody { flags: 0, cas: version.0, lease: recache, value: b"value" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
-        assert_eq!(cache.store.merge(HashedKey { key, hash }, NOW, &copied), MergeOutcome::Stored);
+        assert_eq!(
+            cache.store.replica().merge(HashedKey { key, hash }, NOW, &copied),
+            MergeOutcome::Stored
+        );
         cache
     });
     let first = digest(&copies[0]);
@@ -157,7 +164,7 @@ fn delete_wins_over_a_write_with_the_same_version() {
             copies.reverse();
         }
         for copied in &copies {
-            cache.store.merge(HashedKey { key, hash }, NOW, copied);
+            cache.store.replica().merge(HashedKey { key, hash }, NOW, copied);
         }
         assert_eq!(cache.get(b"key"), None, "{delete_first}");
     }
@@ -180,7 +187,7 @@ fn tombstones(cache: &TestCache) -> Vec<Vec<u8>> {
 #[test]
 fn every_change_that_finds_nothing_leaves_a_tombstone() {
     let cache = TestCache::new(8 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     let set = StoreOp::new(StoreMode::Set, b"v", Expiry::Never);
     let changes = [
         delete(),
@@ -209,20 +216,20 @@ fn every_change_that_finds_nothing_leaves_a_tombstone() {
 fn list(cache: &TestCache) -> BTreeSet<KeyHash> {
     let mut walk = FullWalk::default();
     let mut hashes = BTreeSet::new();
-    while cache.store.list(&mut walk, cache.now, |hash, _, _| {
+    while cache.store.replica().list(&mut walk, cache.now, |hash, _, _| {
         hashes.insert(hash);
     }) {}
     hashes
 }
 
 fn forgotten(cache: &TestCache, key: &[u8]) -> u64 {
-    cache.store.forgotten().highest(cache.store.slot(KeyHash::new(SEED, key))).0
+    cache.store.replica().forgotten().highest(cache.store.replica().slot(KeyHash::new(SEED, key))).0
 }
 
 #[test]
 fn each_write_is_either_listed_or_forgotten() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     let mut versions = Vec::new();
     for number in 0..40_000 {
         let key = format!("key-{number}").into_bytes();
@@ -250,7 +257,7 @@ fn merge_late(cache: &TestCache, version: u64, current_until: u64) -> MergeOutco
     let copied =
         ReplicatedItem { version: Version(version), expiry: Expiry::Never, body: Some(body) };
     let source = CopySource { current_until: Version(current_until), has_current_expiry: true };
-    cache.store.merge_from(
+    cache.store.replica().merge_from(
         HashedKey::new(SEED, Key::new(b"key").unwrap()),
         cache.now,
         &copied,
@@ -261,7 +268,7 @@ fn merge_late(cache: &TestCache, version: u64, current_until: u64) -> MergeOutco
 #[test]
 fn a_late_copy_does_not_replace_a_write_that_has_expired() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.keep_tombstones();
+    cache.store.replica().keep_tombstones();
     cache.apply(b"key", &expiring(b"new", Expiry::after(1, NOW)));
     let version = cache.version(b"key").unwrap();
     cache.now = NOW.after_ms(2000);
@@ -289,6 +296,6 @@ fn a_copy_that_finds_no_room_removes_the_older_one() {
         ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: &[0; 2000] };
     let copied = ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) };
     let key = HashedKey::new(SEED, Key::new(b"key").unwrap());
-    assert_eq!(cache.store.merge(key, NOW, &copied), MergeOutcome::NoRoom);
+    assert_eq!(cache.store.replica().merge(key, NOW, &copied), MergeOutcome::NoRoom);
     assert_eq!((cache.get(b"key"), forgotten(&cache, b"key")), (None, version.0));
 }

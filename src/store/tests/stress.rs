@@ -35,7 +35,7 @@ fn merge(cache: &TestCache, key: &[u8], now: Timestamp, random: &mut Random) {
         ReplicatedBody { flags: 0, cas: version.0, lease: RecacheState::default(), value: &value };
     let expiry = Expiry::after(random.below(60) as u32, now);
     let copied = ReplicatedItem { version, expiry, body: (random.below(4) > 0).then_some(body) };
-    cache.store.merge(HashedKey::new(SEED, Key::new(key).unwrap()), now, &copied);
+    cache.store.replica().merge(HashedKey::new(SEED, Key::new(key).unwrap()), now, &copied);
 }
 
 fn random_operation(cache: &TestCache, random: &mut Random, now: Timestamp) {
@@ -44,17 +44,17 @@ fn random_operation(cache: &TestCache, random: &mut Random, now: Timestamp) {
     let apply = |op: &Op<'_>| cache.store.apply(hashed, now, op, |outcome, _| outcome);
     match random.below(1000) {
         0 if now < NOW.after_ms(OPERATIONS / 2 * MS_PER_OPERATION) => {
-            cache.store.flush(now, now);
+            cache.store.flushes().flush(now, now);
         }
         0..5 => drop(cache.store.crawl(now, 1000)),
         5..7 => {
             let mut walk = FullWalk::default();
             super::retire_all_but(&cache.store, |slot| slot % 8 > 0);
-            while cache.store.purge(&mut walk).more {}
+            while cache.store.retirement().purge(&mut walk).more {}
         }
         7..10 => {
             let mut walk = FullWalk::default();
-            while cache.store.list(&mut walk, now, |_, _, _| {}) {}
+            while cache.store.replica().list(&mut walk, now, |_, _, _| {}) {}
         }
         10 => cache.store.limit_memory(random.within(8..=16) << 20),
         11..100 => merge(cache, &key, now, random),
@@ -77,7 +77,7 @@ fn concurrent_operations_keep_stats_and_digests_correct() {
         let config = StoreConfig { item_bytes_max: 1 << 20, ..config(16 << 20) };
         let mut cache = TestCache::with(&config);
         if round > 0 {
-            cache.store.keep_tombstones();
+            cache.store.replica().keep_tombstones();
         }
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
@@ -109,6 +109,6 @@ fn concurrent_operations_keep_stats_and_digests_correct() {
         }
         let stats = cache.store.stats();
         assert_eq!((stats.items, cache.walk().len()), (0, 0));
-        assert!((0..SLOTS).all(|slot| cache.store.digest(slot) == Some(0)));
+        assert!((0..SLOTS).all(|slot| cache.store.replica().digest(slot) == Some(0)));
     }
 }

@@ -4,7 +4,6 @@
 //! After that the floor is *swept*: reads ignore it, and it only keeps out the copies of nodes that
 //! were away. If there are too many floors, the oldest swept ones are forgotten, as tombstones are.
 
-use crate::state::{Store, lock};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_sync::{Locked, Published};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,79 +18,6 @@ pub const PREFIX_FLOORS_MAX: usize = 2 * PREFIX_FLOORS_KEPT;
 /// No floor counts as swept any sooner. By then the other nodes have it, and the terms of all older
 /// mirrors are over.
 pub(crate) const SWEPT_AFTER_MS: u64 = 60_000;
-
-impl Store {
-    /// Flushes all present items whose keys begin with one of the prefixes, and all other copies up
-    /// to version `least`. Returns the floor that this takes.
-    pub fn flush_prefixes(&self, prefixes: &[&[u8]], least: Version) -> Version {
-        self.with_writes_held(|last| {
-            let floor = least.max(last);
-            let floors: Vec<_> = prefixes.iter().map(|&prefix| (prefix, floor)).collect();
-            self.shared.prefix_floors.raise(&floors);
-            floor
-        })
-    }
-
-    /// Does what [`Store::raise_floor`] does, for the keys that begin with each prefix.
-    pub fn raise_prefix_floors(&self, floors: &[(&[u8], Version)]) {
-        let mut floors = floors.to_vec();
-        floors.retain(|&(prefix, floor)| floor > self.shared.floor_of(prefix));
-        if let Some(highest) = floors.iter().map(|&(_, floor)| floor).max() {
-            self.with_writes_held(|_| {
-                self.shared.prefix_floors.raise(&floors);
-                highest
-            });
-        }
-    }
-
-    /// Passes `raise` the greatest version so far, and moves the clocks past the floor that it
-    /// returns. An `append` in between would lift an old value above that floor.
-    fn with_writes_held(&self, raise: impl FnOnce(Version) -> Version) -> Version {
-        let mut stripes: Vec<_> = self.stripes.iter().map(lock).collect();
-        let floor =
-            raise(stripes.iter().map(|stripe| stripe.last_version()).max().unwrap_or_default());
-        for stripe in &mut stripes {
-            stripe.advance_clock(floor);
-        }
-        floor
-    }
-
-    /// Whether a flush of this prefix stays within [`PREFIX_FLOORS_MAX`]. Ask before a client may
-    /// flush a prefix of its choice. The store refuses nothing, because other nodes rely on it.
-    #[must_use]
-    pub fn has_room_to_flush(&self, prefix: &[u8]) -> bool {
-        let entries = &self.shared.prefix_floors.list.load().entries;
-        entries.len() < PREFIX_FLOORS_MAX
-            || entries.iter().any(|entry| entry.prefix.starts_with(prefix))
-    }
-
-    /// Counts the times that the floor of a prefix was raised.
-    #[must_use]
-    pub fn prefix_flushes(&self) -> u64 {
-        self.shared.prefix_floors.count()
-    }
-
-    /// Shows the floors that were raised since [`Store::prefix_flushes`] had this value. It leaves out
-    /// those that are as old as a forgotten one, which nodes would hand back and forth for ever.
-    pub fn prefix_floors_since(&self, flushes: u64, visit: &mut dyn FnMut(&[u8], Version)) {
-        let list = self.shared.prefix_floors.list.load();
-        let is_news = |entry: &&FloorEntry| entry.number > flushes && entry.floor > list.forgotten;
-        list.entries.iter().filter(is_news).for_each(|entry| visit(&entry.prefix, entry.floor));
-    }
-
-    /// The greatest version that was flushed under any prefix.
-    #[must_use]
-    pub fn highest_prefix_floor(&self) -> Version {
-        self.shared.prefix_floors.highest()
-    }
-
-    /// Call it between two rounds of the crawler.
-    pub(crate) fn sweep_prefix_floors(&self, now: Timestamp) {
-        self.shared.prefix_floors.end_round(now, |floor| {
-            (0..self.slots()).for_each(|slot| self.shared.forgotten.raise(slot, floor));
-        });
-    }
-}
 
 /// For each flushed prefix, the version up to which its items are gone.
 #[derive(Debug, Default)]
@@ -133,7 +59,19 @@ impl PrefixFloors {
         self.list.load().last_number
     }
 
-    fn raise(&self, floors: &[(&[u8], Version)]) {
+    pub(super) fn has_room_for(&self, prefix: &[u8]) -> bool {
+        let entries = &self.list.load().entries;
+        entries.len() < PREFIX_FLOORS_MAX
+            || entries.iter().any(|entry| entry.prefix.starts_with(prefix))
+    }
+
+    pub(super) fn raised_since(&self, count: u64, visit: &mut dyn FnMut(&[u8], Version)) {
+        let list = self.list.load();
+        let is_news = |entry: &&FloorEntry| entry.number > count && entry.floor > list.forgotten;
+        list.entries.iter().filter(is_news).for_each(|entry| visit(&entry.prefix, entry.floor));
+    }
+
+    pub(super) fn raise(&self, floors: &[(&[u8], Version)]) {
         let _changing = self.sweep.locked();
         let mut list = FloorList::clone(&self.list.load());
         for &(prefix, floor) in floors {
@@ -145,7 +83,7 @@ impl PrefixFloors {
     }
 
     /// Before any floors are dropped, `forget` gets the highest of them.
-    fn end_round(&self, now: Timestamp, forget: impl FnOnce(Version)) {
+    pub(super) fn end_round(&self, now: Timestamp, forget: impl FnOnce(Version)) {
         let mut sweep = self.sweep.locked();
         if now < sweep.ends_from {
             return;

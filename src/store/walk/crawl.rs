@@ -26,7 +26,7 @@ impl Store {
     /// One call looks at `records_max` records or a few more. Segments without expired items are
     /// skipped.
     pub fn crawl(&self, now: Timestamp, records_max: u64) -> Crawled {
-        self.flush_if_due(now);
+        self.flushes().flush_if_due(now);
         let mut crawler = self.crawler.locked();
         self.shared.pool.free_idle(now.unix_s());
         crawler.table = self.shared.index.rebuild_tables(crawler.table, TABLES_CHECKED);
@@ -36,7 +36,7 @@ impl Store {
         while step.looked_at < records_max && crawler.from.segment < end {
             if crawler.from.segment >= self.shared.arena.numbers() {
                 crawler.from = WalkPosition::default();
-                self.sweep_prefix_floors(now);
+                self.flushes().sweep_prefix_floors(now);
                 // Later flushes were only seen by the segments that came after them.
                 crawler.flushes_done = crawler.flushes;
                 crawler.flushes = self.shared.flushes();

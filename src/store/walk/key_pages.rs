@@ -19,7 +19,7 @@ impl Store {
         now: Timestamp,
         mut visit: impl FnMut(u32, Key<'_>),
     ) -> Option<u32> {
-        self.flush_if_due(now);
+        self.flushes().flush_if_due(now);
         let (entries, next) = self.shared.index.page(from, PAGE_ITEMS);
         for (position, hash) in entries {
             let Some(guard) = self.shared.index.hold(hash) else { continue };
@@ -43,7 +43,7 @@ mod tests {
     fn each_key_is_listed_once_and_at_the_same_position_in_stores_of_any_size() {
         let [small, large] = [8 << 20, 256 << 20].map(|memory| {
             let cache = TestCache::new(memory);
-            cache.store.keep_tombstones();
+            cache.store.replica().keep_tombstones();
             for number in 0..20_000 {
                 cache.set(number.to_string().as_bytes(), b"");
             }

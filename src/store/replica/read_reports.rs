@@ -1,0 +1,84 @@
+//! Tells the other owners which items are read here, and counts the reads that they have served.
+
+use crate::PREFETCH_MAX;
+use crate::log::record::Record;
+use crate::state::Store;
+use ringcached_namespace::{Copies, NamespaceTable};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
+use std::sync::Arc;
+
+/// The reads that owners report to each other, so that all of them keep the popular items.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreReadReports<'a> {
+    store: &'a Store,
+}
+
+impl Store {
+    /// The reads that this node and the other owners report to each other.
+    #[inline]
+    #[must_use]
+    pub fn read_reports(&self) -> StoreReadReports<'_> {
+        StoreReadReports { store: self }
+    }
+}
+
+impl StoreReadReports<'_> {
+    /// Takes the hashes of items that were read since the last call, for the other owners: see
+    /// [`Self::mark_recently_read`]. Reads are recorded only while at least half of the memory is
+    /// in use.
+    #[must_use]
+    pub fn take_recent_reads(self) -> Vec<KeyHash> {
+        let memory = &self.store.shared.memory;
+        self.store.shared.recent_reads.take(memory.taken() >= memory.limit() / 2)
+    }
+
+    /// Adds a read of an item that is not in this store to those that its owners are told of.
+    #[inline]
+    pub fn report_read(self, hash: KeyHash) {
+        self.store.shared.recent_reads.add(hash);
+        self.store.shared.reported_reads.add(hash);
+    }
+
+    /// Takes the hashes that [`Self::report_read`] was given since the last call. They are recorded only
+    /// while a namespace has hot replicas.
+    #[must_use]
+    pub fn take_reported_reads(self, namespaces: &NamespaceTable) -> Vec<KeyHash> {
+        self.store.shared.reported_reads.take(namespaces.has_copies(Copies::Hot))
+    }
+
+    /// Counts reads that another owner has served. Without them this node would evict its copies of
+    /// items that are read there. Returns the keys whose hot replicas it should fetch again.
+    pub fn mark_recently_read(self, hashes: &[KeyHash], now: Timestamp) -> Vec<KeyHash> {
+        let mut missing = Vec::new();
+        let second = self.store.shared.second(now);
+        for hashes in hashes.chunks(PREFETCH_MAX) {
+            self.store.prefetch(hashes);
+            for &hash in hashes {
+                let Some(guard) = self.store.shared.index.hold(hash) else {
+                    missing.push(hash);
+                    continue;
+                };
+                let Some(segment) = self.store.shared.arena.segment(guard.place().segment) else {
+                    continue;
+                };
+                // The key is not compared: a rare hash collision only affects eviction.
+                Record::at(&segment, guard.place().word).count_read(second);
+            }
+        }
+        self.retain_worth_refilling(&mut missing);
+        missing
+    }
+
+    /// Of items that were read elsewhere and are missing here, keeps those that deserve a hot replica:
+    /// they were reported or evicted only a short while ago.
+    fn retain_worth_refilling(self, missing: &mut Vec<KeyHash>) {
+        let retention = Arc::clone(&self.store.retention.locked());
+        missing.retain(|&hash| {
+            retention.table().has_copies(Copies::Hot)
+                && retention.is_replica_of(self.store.shared.digests.slot(hash))
+                && self.store.stripe(hash).log_mut().remember_missing_replica(hash)
+        });
+    }
+}

@@ -1,0 +1,180 @@
+//! Flushes. Each takes constant time, because it only raises a floor below which items count as gone.
+
+use crate::state::{Store, lock};
+use ringcached_protocol::item::{FLUSH_AHEAD_MS, Key, Timestamp, Version};
+use std::sync::atomic::Ordering;
+
+/// Flushes all items of a store or those with a prefix, and tells what has been flushed.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreFlushes<'a> {
+    store: &'a Store,
+}
+
+impl Store {
+    /// The flushes of all items and of prefixes.
+    #[inline]
+    #[must_use]
+    pub fn flushes(&self) -> StoreFlushes<'_> {
+        StoreFlushes { store: self }
+    }
+}
+
+impl StoreFlushes<'_> {
+    /// Flushes all items written up to `at`, at that time. A later call replaces a flush that is
+    /// still scheduled.
+    ///
+    /// Returns the greatest flushed version if the flush runs at once.
+    pub fn flush(self, at: Timestamp, now: Timestamp) -> Option<Version> {
+        if at > now {
+            self.store.flush_at_ms.store(at.unix_ms(), Ordering::Release);
+            return None;
+        }
+        self.store.flush_at_ms.store(0, Ordering::Release);
+        Some(self.flush_now(now))
+    }
+
+    /// The time of a scheduled flush, if there is one.
+    #[must_use]
+    pub fn scheduled_flush(self) -> Option<Timestamp> {
+        Some(self.store.flush_at_ms.load(Ordering::Acquire))
+            .filter(|&at| at != 0)
+            .map(Timestamp::from_unix_ms)
+    }
+
+    /// The greatest flushed version. It includes flushes by other nodes.
+    #[inline]
+    pub fn flush_floor(self, now: Timestamp) -> Version {
+        self.flush_if_due(now);
+        self.store.shared.floor()
+    }
+
+    /// The floor of a flush that happens now.
+    #[must_use]
+    pub fn next_floor(self, now: Timestamp) -> Version {
+        let end_of = |unix_ms| Version::end_of(Timestamp::from_unix_ms(unix_ms));
+        let last = self.store.versions().last_version();
+        let time = self.store.versions().version_time(now);
+        let mut floor = Version::end_of(time).max(last);
+        if self.store.shared.keeps_tombstones() {
+            // Another node's clock may be ahead by an unknown time, so the floor is ahead too.
+            // Versions after a flush follow the floor, and are therefore ahead of the clocks. The
+            // cap keeps a client that flushes repeatedly from driving them further and further.
+            let ahead = time.unix_ms() + FLUSH_AHEAD_MS;
+            let since = (last.unix_ms() + 1).min(ahead + FLUSH_AHEAD_MS);
+            floor = floor.max(end_of(ahead.max(since)));
+        }
+        floor
+    }
+
+    /// Whether a flush has covered this version of a key, which was current less than a minute ago.
+    #[inline]
+    pub fn is_flushed(self, key: Key<'_>, version: Version, now: Timestamp) -> bool {
+        self.flush_if_due(now);
+        version <= self.store.shared.floor()
+            || self.store.shared.prefix_floors.may_cover(version)
+                && self.store.shared.is_version_flushed(key, version)
+    }
+
+    /// Flushes all items with this version or an older one, including those that other nodes send
+    /// later.
+    pub fn raise_floor(self, floor: Version) {
+        if floor <= self.store.shared.floor() {
+            return;
+        }
+        self.store.versions().advance_clocks(floor);
+        self.store.shared.raise_floor(floor);
+    }
+
+    /// Flushes all present items whose keys begin with one of the prefixes, and all other copies up
+    /// to version `least`. Returns the floor that this takes.
+    pub fn flush_prefixes(self, prefixes: &[&[u8]], least: Version) -> Version {
+        self.with_writes_held(|last| {
+            let floor = least.max(last);
+            let floors: Vec<_> = prefixes.iter().map(|&prefix| (prefix, floor)).collect();
+            self.store.shared.prefix_floors.raise(&floors);
+            floor
+        })
+    }
+
+    /// Does what [`Self::raise_floor`] does, for the keys that begin with each prefix.
+    pub fn raise_prefix_floors(self, floors: &[(&[u8], Version)]) {
+        let mut floors = floors.to_vec();
+        floors.retain(|&(prefix, floor)| floor > self.store.shared.floor_of(prefix));
+        if let Some(highest) = floors.iter().map(|&(_, floor)| floor).max() {
+            self.with_writes_held(|_| {
+                self.store.shared.prefix_floors.raise(&floors);
+                highest
+            });
+        }
+    }
+
+    /// Whether a flush of this prefix stays within [`PREFIX_FLOORS_MAX`]. Ask before a client may
+    /// flush a prefix of its choice. The store refuses nothing, because other nodes rely on it.
+    #[must_use]
+    pub fn has_room_to_flush(self, prefix: &[u8]) -> bool {
+        self.store.shared.prefix_floors.has_room_for(prefix)
+    }
+
+    /// Counts the times that the floor of a prefix was raised.
+    #[must_use]
+    pub fn prefix_flushes(self) -> u64 {
+        self.store.shared.prefix_floors.count()
+    }
+
+    /// Shows the floors that were raised since [`Self::prefix_flushes`] had this value. It leaves out
+    /// those that are as old as a forgotten one, which nodes would hand back and forth for ever.
+    pub fn prefix_floors_since(self, flushes: u64, visit: &mut dyn FnMut(&[u8], Version)) {
+        self.store.shared.prefix_floors.raised_since(flushes, visit);
+    }
+
+    /// The greatest version that was flushed under any prefix.
+    #[must_use]
+    pub fn highest_prefix_floor(self) -> Version {
+        self.store.shared.prefix_floors.highest()
+    }
+
+    #[inline]
+    pub(crate) fn flush_if_due(self, now: Timestamp) {
+        let at = self.store.flush_at_ms.load(Ordering::Relaxed);
+        if at != 0 && at <= now.unix_ms() {
+            self.flush_due(at, now);
+        }
+    }
+
+    #[cold]
+    fn flush_due(self, at: u64, now: Timestamp) {
+        let exchanged =
+            self.store.flush_at_ms.compare_exchange(at, 0, Ordering::AcqRel, Ordering::Relaxed);
+        if exchanged.is_ok() {
+            self.flush_now(now);
+        }
+    }
+
+    /// Flushes now. Every stripe's clock passes the floor before the floor is raised, so writes
+    /// after this call get greater versions.
+    fn flush_now(self, now: Timestamp) -> Version {
+        let floor = self.next_floor(now);
+        self.raise_floor(floor);
+        floor
+    }
+
+    /// Passes `raise` the greatest version so far, and moves the clocks past the floor that it
+    /// returns. An `append` in between would lift an old value above that floor.
+    fn with_writes_held(self, raise: impl FnOnce(Version) -> Version) -> Version {
+        let mut stripes: Vec<_> = self.store.stripes.iter().map(lock).collect();
+        let floor =
+            raise(stripes.iter().map(|stripe| stripe.last_version()).max().unwrap_or_default());
+        for stripe in &mut stripes {
+            stripe.advance_clock(floor);
+        }
+        floor
+    }
+
+    /// Call it between two rounds of the crawler.
+    pub(crate) fn sweep_prefix_floors(self, now: Timestamp) {
+        self.store.shared.prefix_floors.end_round(now, |floor| {
+            (0..self.store.replica().slots())
+                .for_each(|slot| self.store.shared.forgotten.raise(slot, floor));
+        });
+    }
+}
