@@ -21,8 +21,8 @@ use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
 use ringcached_ring::KeyHash;
+use ringcached_sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 #[derive(Debug)]
 pub(crate) struct StoreShared {

@@ -1,6 +1,6 @@
 //! Tells whether a copy of something may be out of date, without a list of the copies.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use crate::atomic::{AtomicU32, Ordering};
 
 /// Counts the changes in each bucket of keys.
 ///

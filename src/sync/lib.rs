@@ -1,11 +1,19 @@
 //! How threads share values: behind a lock that survives a panic ([`Locked`]), or as an immutable
 //! value that is replaced as a whole and read without a lock ([`Published`]). [`ChangeCounts`] tell
-//! them whether their copies of values are still good.
+//! them whether their copies of values are still good, and [`ActiveBatches`] when nobody uses an
+//! old view any more. Nothing in here knows what the values mean.
 
+mod active_batches;
+pub mod atomic;
 mod change_counts;
 mod locked;
+#[cfg(all(test, ringcached_loom))]
+mod loom_models;
 mod published;
+mod slots;
 
+pub use active_batches::ActiveBatches;
 pub use change_counts::{ChangeCounts, ChangeStamp};
 pub use locked::Locked;
 pub use published::{Published, Subscriber};
+pub use slots::{SharedSlotSet, SlotSet};

@@ -1,9 +1,8 @@
 //! A view that many threads read and that is replaced as a whole, such as that of the cluster.
 
-use arc_swap::ArcSwap;
+use crate::atomic::{ArcSwap, AtomicU64, Ordering};
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The place where the current view is published. Neither readers nor writers take a lock.
 #[derive(Debug)]

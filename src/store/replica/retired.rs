@@ -4,11 +4,13 @@
 //! flush. Items can also be hidden, until it turns out whether they have to go. Newer ones are not affected.
 
 use crate::replica::fingerprints::Fingerprints;
+#[cfg(not(ringcached_loom))]
+use bytemuck::zeroed_slice_box;
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
+use ringcached_sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// The versions up to which items are retired or hidden. Only one thread may change them.
 #[derive(Debug)]
@@ -90,8 +92,8 @@ pub(crate) enum RetiredBy {
 impl Retired {
     pub(crate) fn new(slot_bits: u8) -> Self {
         Self {
-            slots: bytemuck::zeroed_slice_box(1 << slot_bits),
-            reasons: bytemuck::zeroed_slice_box(1 << slot_bits),
+            slots: zeroed_slice_box(1 << slot_bits),
+            reasons: zeroed_slice_box(1 << slot_bits),
             keys: Published::default(),
             hidden: Published::default(),
             highest: AtomicU64::new(0),
@@ -203,4 +205,10 @@ impl Retired {
             self.slots.iter().map(|word| word.load(Ordering::Relaxed)).fold(hidden.0, u64::max);
         self.highest.store(highest, Ordering::Release);
     }
+}
+
+/// Loom's atomics cannot be made from zeroed memory.
+#[cfg(ringcached_loom)]
+fn zeroed_slice_box<T: Default>(len: usize) -> Box<[T]> {
+    (0..len).map(|_| T::default()).collect()
 }

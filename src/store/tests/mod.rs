@@ -4,6 +4,8 @@ mod expiry;
 mod full_walk;
 mod import;
 mod largest;
+#[cfg(ringcached_loom)]
+mod loom_models;
 mod memory_limit;
 mod misses;
 mod model;

@@ -5,8 +5,8 @@
 //! were away. If there are too many floors, the oldest swept ones are forgotten, as tombstones are.
 
 use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_sync::atomic::{AtomicU64, Ordering};
 use ringcached_sync::{Locked, Published};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The number of floors that are kept for good. Each node that returns is sent all of them.

@@ -1,0 +1,73 @@
+//! Runs a real store in the orders that the memory model allows. See `.ci/loom`.
+//!
+//! Loom does not see the store's locks, so the two threads of a model must not need the same one.
+
+use crate::StoreConfig;
+use crate::log::record::Record;
+use crate::tests::{NOW, SEED, TestCache, config};
+use loom::thread::{Builder, JoinHandle};
+use ringcached_protocol::item::{Key, Version};
+use ringcached_ring::KeyHash;
+use std::sync::Arc;
+
+/// A store does not fit on the stack that loom gives a thread by default.
+fn spawn(run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+    Builder::new().stack_size(1 << 17).spawn(run).unwrap()
+}
+
+/// Runs a model with a store that has an item, and with the version of that item.
+fn model(run: fn(Arc<TestCache>, Version)) {
+    let mut builder = loom::model::Builder::new();
+    // Each run builds a store, so there is no time for more.
+    builder.preemption_bound = Some(2);
+    builder.check(move || {
+        let thread = spawn(move || {
+            let cache = TestCache::with(&StoreConfig { slot_bits: 1, ..config(0) });
+            cache.set(b"key", b"value");
+            let version = Version(cache.version(b"key").unwrap());
+            run(Arc::new(cache), version);
+        });
+        thread.join().unwrap();
+    });
+}
+
+#[test]
+fn a_hidden_item_does_not_reappear_while_it_is_retired() {
+    model(|cache, version| {
+        let retirement = cache.store.retirement();
+        retirement.set_hidden(vec![version; 2]);
+        let for_reader = Arc::clone(&cache);
+        let reader = spawn(move || {
+            let shared = &for_reader.store.shared;
+            let place = shared.index.place(KeyHash::new(SEED, b"key")).unwrap();
+            let segment = shared.arena.segment(place.segment).unwrap();
+            assert!(shared.is_expired(Record::at(&segment, place.word), NOW));
+        });
+        retirement.retire(0..2, version);
+        retirement.set_hidden(Vec::new());
+        reader.join().unwrap();
+    });
+}
+
+/// Otherwise the crawler would believe that it has removed the items of a flush that it has not seen.
+#[test]
+fn a_flush_that_is_counted_is_in_force() {
+    fn check(cache: &Arc<TestCache>, version: Version) -> JoinHandle<()> {
+        let cache = Arc::clone(cache);
+        spawn(move || {
+            if cache.store.shared.flushes() > 0 {
+                assert!(cache.store.flushes().is_flushed(Key::new(b"key").unwrap(), version, NOW));
+            }
+        })
+    }
+    model(|cache, version| {
+        let crawler = check(&cache, version);
+        cache.store.flushes().raise_floor(version);
+        crawler.join().unwrap();
+    });
+    model(|cache, version| {
+        let crawler = check(&cache, version);
+        cache.store.flushes().flush_prefixes(&[b"k"], version);
+        crawler.join().unwrap();
+    });
+}

@@ -1,0 +1,48 @@
+//! The batches that the worker threads execute at the moment.
+
+use crate::atomic::{AtomicU64, Ordering, fence};
+use crossbeam_utils::CachePadded;
+
+/// One number for each worker thread. It is odd while the thread executes a batch.
+#[derive(Debug, Default)]
+pub struct ActiveBatches(Box<[CachePadded<AtomicU64>]>);
+
+impl ActiveBatches {
+    /// Creates the numbers of this many threads, none of which has a batch.
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
+        Self(std::iter::repeat_with(CachePadded::default).take(threads).collect())
+    }
+
+    /// Marks the start of a batch. The thread may read the view only between this call and
+    /// [`ActiveBatches::end`]. Only the thread itself may call either.
+    #[inline]
+    pub fn begin(&self, thread: usize) {
+        let cell = &self.0[thread];
+        cell.store(cell.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        // Either this thread sees the view that was published before another thread reads this
+        // number, or that thread sees this number.
+        fence(Ordering::SeqCst);
+    }
+
+    /// Marks the end of the thread's batch.
+    #[inline]
+    pub fn end(&self, thread: usize) {
+        let cell = &self.0[thread];
+        cell.store(cell.load(Ordering::Relaxed) + 1, Ordering::Release);
+    }
+
+    /// The batches in progress. They may still use the view before the one that was just published.
+    #[must_use]
+    pub fn in_flight(&self) -> Vec<(usize, u64)> {
+        fence(Ordering::SeqCst);
+        let numbers = self.0.iter().map(|cell| cell.load(Ordering::Acquire)).enumerate();
+        numbers.filter(|(_, number)| number % 2 == 1).collect()
+    }
+
+    /// Whether a batch of [`ActiveBatches::in_flight`] has ended. If so, all that it did is visible.
+    #[must_use]
+    pub fn is_over(&self, thread: usize, number: u64) -> bool {
+        self.0[thread].load(Ordering::Acquire) != number
+    }
+}

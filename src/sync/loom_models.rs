@@ -1,0 +1,120 @@
+//! Runs the types of this crate in every order that the memory model allows. See `.ci/loom`.
+
+use crate::atomic::{AtomicU32, Ordering::Relaxed};
+use crate::{ActiveBatches, ChangeCounts, Published, SharedSlotSet, SlotSet};
+use std::sync::Arc;
+
+/// Runs two threads against each other, and returns their state once both have ended.
+fn race<S: 'static>(state: S, one: fn(&S), other: fn(&S)) -> Arc<S> {
+    let state = Arc::new(state);
+    let threads = [one, other].map(|run| {
+        let state = Arc::clone(&state);
+        loom::thread::spawn(move || run(&state))
+    });
+    for thread in threads {
+        thread.join().unwrap();
+    }
+    state
+}
+
+#[test]
+fn a_batch_has_the_new_view_or_is_waited_for() {
+    loom::model(|| {
+        let view = Published::new(1);
+        let mut reader = view.reader();
+        let state = Arc::new((ActiveBatches::new(1), AtomicU32::new(0)));
+        let for_worker = Arc::clone(&state);
+        let worker = loom::thread::spawn(move || {
+            let (batches, used) = &*for_worker;
+            batches.begin(0);
+            reader.pin();
+            used.store(*reader.view(), Relaxed);
+            reader.unpin();
+            batches.end(0);
+        });
+        let (batches, used) = &*state;
+        view.publish(2);
+        let is_over =
+            batches.in_flight().into_iter().all(|(thread, number)| batches.is_over(thread, number));
+        let seen = used.load(Relaxed);
+        worker.join().unwrap();
+        if is_over && used.load(Relaxed) == 1 {
+            assert_eq!(seen, 1, "work under the old view was missed");
+        }
+    });
+}
+
+#[test]
+fn a_subscriber_is_never_left_with_an_old_view() {
+    loom::model(|| {
+        let view = Published::new(1);
+        let for_worker = view.clone();
+        let worker = loom::thread::spawn(move || {
+            let mut reader = for_worker.reader();
+            reader.view();
+            reader
+        });
+        view.publish(2);
+        view.update(|number| *number += 1);
+        assert_eq!(*worker.join().unwrap().view(), 3);
+    });
+}
+
+#[test]
+fn a_copy_with_the_new_stamp_has_the_new_value() {
+    loom::model(|| {
+        let counts = ChangeCounts::new(1);
+        let old = counts.stamp(0);
+        race(
+            (counts, old, AtomicU32::new(0)),
+            |(counts, _, value)| {
+                value.store(1, Relaxed);
+                counts.invalidate(0);
+            },
+            |(counts, old, value)| assert!(counts.stamp(0) == *old || value.load(Relaxed) == 1),
+        );
+    });
+}
+
+fn set_of(slots: &[u32]) -> SharedSlotSet {
+    let set = SharedSlotSet::new(64);
+    set.add(slots.iter().copied());
+    set
+}
+
+#[test]
+fn a_moving_slot_is_always_in_one_of_the_sets() {
+    loom::model(|| {
+        let sets = race(
+            [set_of(&[1]), set_of(&[])],
+            |[from, to]| from.move_to(to),
+            |[from, to]| assert!(from.contains(1) || to.contains(1)),
+        );
+        assert!(sets[0].is_empty() && sets[1].contains(1));
+    });
+}
+
+#[test]
+fn a_slot_that_stays_is_never_missing_during_a_replacement() {
+    loom::model(|| {
+        let set = race(
+            set_of(&[1, 2]),
+            |set| set.replace(&SlotSet::from_iter([2, 3])),
+            |set| assert!(set.contains(2)),
+        );
+        assert_eq!(set.snapshot(), SlotSet::from_iter([2, 3]));
+    });
+}
+
+#[test]
+fn a_set_is_not_empty_once_a_slot_was_added() {
+    loom::model(|| {
+        let add = |set: &SharedSlotSet| {
+            set.add([1]);
+            assert!(!set.is_empty());
+        };
+        let set = race(set_of(&[]), add, add);
+        set.clear();
+        assert!(set.is_empty());
+    });
+}
