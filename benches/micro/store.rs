@@ -13,8 +13,15 @@ const ITEMS: u64 = 1_000_000;
 
 fn store(memory: u64) -> Store {
     let item_bytes_max = 1 << 20;
-    let config =
-        StoreConfig { memory, item_bytes_max, seed: 1, slot_bits: 16, node: 1, evicts: true };
+    let config = StoreConfig {
+        memory,
+        item_bytes_max,
+        seed: 1,
+        slot_bits: 16,
+        node: 1,
+        evicts: true,
+        threads: 1,
+    };
     Store::new(&config, NOW)
 }
 

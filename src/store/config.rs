@@ -15,4 +15,21 @@ pub struct StoreConfig {
     pub node: u64,
     /// Whether items may be evicted to make room for others.
     pub evicts: bool,
+    /// The number of threads that serve requests. Any number may use the store, but more contend more.
+    pub threads: usize,
+}
+
+impl Default for StoreConfig {
+    /// The sizes of memcached, for a single thread.
+    fn default() -> Self {
+        Self {
+            memory: 64 << 20,
+            item_bytes_max: 1 << 20,
+            seed: 0,
+            slot_bits: 16,
+            node: 0,
+            evicts: true,
+            threads: 1,
+        }
+    }
 }

@@ -6,6 +6,7 @@ use dashmap::mapref::one::{Ref, RefMut};
 use prefetch_index::prefetch_index;
 use ringcached_ring::KeyHash;
 use std::hash::{BuildHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Least bytes that the index takes for one item, on average over the fill of its tables.
 ///
@@ -27,9 +28,34 @@ const SHARDS_MAX: u64 = 1 << 14;
 /// Assumed size of a small item, to estimate how many items the store will hold.
 const ITEM_BYTES_TYPICAL: u64 = 150;
 
+/// Keys that are prefetched together. A processor can have fewer loads than this in flight.
+pub const PREFETCH_MAX: usize = 32;
+
 /// The index. Its keys and places are byte arrays, so that an entry takes 11 bytes instead of 16.
 #[derive(Debug)]
-pub(crate) struct Index(DashMap<IndexKey, [u8; 5], Scatter>);
+pub(crate) struct Index {
+    map: DashMap<IndexKey, [u8; 5], Scatter>,
+    locations: Box<[TableLocation]>,
+}
+
+/// Where a shard's table was when a prefetch last saw it. If it has moved, a prefetch is wasted.
+#[derive(Debug, Default)]
+struct TableLocation {
+    data_end: AtomicUsize,
+    bucket_mask: AtomicUsize,
+}
+
+impl TableLocation {
+    #[inline]
+    fn update(&self, data_end: usize, buckets: usize) {
+        if self.data_end.load(Ordering::Relaxed) != data_end
+            || self.bucket_mask.load(Ordering::Relaxed) != buckets - 1
+        {
+            self.data_end.store(data_end, Ordering::Relaxed);
+            self.bucket_mask.store(buckets - 1, Ordering::Relaxed);
+        }
+    }
+}
 
 /// The low 48 bits of a hash, as bytes. Two keys with the same 48 bits replace each other: with a
 /// hundred million items one write in three million does so.
@@ -74,18 +100,21 @@ impl Index {
     pub(crate) fn new(memory: u64) -> Self {
         let items = memory / ITEM_BYTES_TYPICAL;
         let shards = (items / ITEMS_PER_SHARD).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
-        Self(DashMap::with_hasher_and_shard_amount(Scatter, shards as usize))
+        Self {
+            map: DashMap::with_hasher_and_shard_amount(Scatter, shards as usize),
+            locations: (0..shards).map(|_| TableLocation::default()).collect(),
+        }
     }
 
     #[inline]
     pub(crate) fn hold(&self, hash: KeyHash) -> Option<PlaceGuard<'_>> {
-        self.0.get(&hash.into()).map(PlaceGuard)
+        self.map.get(&hash.into()).map(PlaceGuard)
     }
 
     /// Blocks all readers of the shard that contains `hash`. Returns none if the hash has no entry.
     #[inline]
     pub(crate) fn hold_alone(&self, hash: KeyHash) -> Option<ExclusiveGuard<'_>> {
-        self.0.get_mut(&hash.into()).map(ExclusiveGuard)
+        self.map.get_mut(&hash.into()).map(ExclusiveGuard)
     }
 
     #[inline]
@@ -93,29 +122,48 @@ impl Index {
         self.hold(hash).map(|guard| guard.place())
     }
 
-    /// Starts to load the control byte and the entry at which the search for a hash begins.
+    /// Loads the entries of up to [`PREFETCH_MAX`] hashes at once, and then shows their places.
     #[inline]
-    pub(crate) fn prefetch(&self, hash: KeyHash) {
-        self.first_addresses(hash).into_iter().for_each(prefetch_address);
+    pub(crate) fn prefetch(
+        &self,
+        hashes: impl Iterator<Item = KeyHash>,
+        mut visit: impl FnMut(Place),
+    ) {
+        let mut started = [(KeyHash(0), 0); PREFETCH_MAX];
+        let mut count = 0;
+        for hash in hashes {
+            started[count] = (hash, self.map.hash_usize(&IndexKey::from(hash)));
+            self.first_addresses(hash).into_iter().for_each(prefetch_address);
+            count += 1;
+        }
+        for &(hash, scattered) in &started[..count] {
+            let shard = self.map.determine_shard(scattered);
+            let table = self.map.shards()[shard].read();
+            self.locations[shard].update(table.data_end().as_ptr().addr(), table.buckets());
+            if let Some((_, place)) = table.get(scattered as u64, |(key, _)| *key == hash.into()) {
+                visit(Place::from_bytes(*place.get()));
+            }
+        }
     }
 
-    /// A table keeps its control bytes after `data_end`, and its entries before it, backwards.
+    /// The control byte and the entry at which the search for a hash begins. A table keeps its control bytes
+    /// after `data_end`, and its entries before it, backwards.
     #[inline]
     fn first_addresses(&self, hash: KeyHash) -> [usize; 2] {
-        let hash = self.0.hash_usize(&IndexKey::from(hash));
-        let table = self.0.shards()[self.0.determine_shard(hash)].read();
-        let end = table.data_end().as_ptr();
-        let bucket = hash & (table.buckets() - 1);
-        [end.addr() + bucket, end.wrapping_sub(bucket + 1).addr()]
+        let hash = self.map.hash_usize(&IndexKey::from(hash));
+        let table = &self.locations[self.map.determine_shard(hash)];
+        let end = table.data_end.load(Ordering::Relaxed);
+        let bucket = hash & table.bucket_mask.load(Ordering::Relaxed);
+        [end + bucket, end.wrapping_sub((bucket + 1) * size_of::<(IndexKey, [u8; 5])>())]
     }
 
     /// Maps a hash to a place, and returns its previous place.
     pub(crate) fn put(&self, hash: KeyHash, place: Place) -> Option<Place> {
-        self.0.insert(hash.into(), place.to_bytes()).map(Place::from_bytes)
+        self.map.insert(hash.into(), place.to_bytes()).map(Place::from_bytes)
     }
 
     pub(crate) fn remove(&self, hash: KeyHash) {
-        self.0.remove(&hash.into());
+        self.map.remove(&hash.into());
     }
 
     /// The entries from a position on, up to about `entries_max` of them, and the position after
@@ -123,7 +171,7 @@ impl Index {
     ///
     /// A position consists of the bits that choose the shard, so it is the same in an index of any size.
     pub(crate) fn page(&self, from: u32, entries_max: usize) -> (Vec<(u32, KeyHash)>, Option<u32>) {
-        let shards = self.0.shards();
+        let shards = self.map.shards();
         let shard_width = (1 << u32::BITS) / shards.len() as u64;
         let shard = u64::from(from) / shard_width;
         // Only a table that is owned can be iterated over without unsafe code.
@@ -146,7 +194,7 @@ impl Index {
         // Each bucket has a control byte, and each table has 16 more.
         let entry = size_of::<(IndexKey, [u8; 5])>() + 1;
         let table = |places: usize| if places > 1 { places * entry + 16 } else { 0 };
-        self.0.shards().iter().fold((0, 0), |(bytes, entries), shard| {
+        self.map.shards().iter().fold((0, 0), |(bytes, entries), shard| {
             let shard = shard.read();
             (bytes + table(shard.buckets()), entries + shard.len())
         })
@@ -156,7 +204,7 @@ impl Index {
     /// [`rebuilt_buckets`]). Returns the table to continue at. Readers of a table wait while it is
     /// rebuilt, as they do when it doubles.
     pub(crate) fn rebuild_tables(&self, from: usize, tables: usize) -> usize {
-        let shards = self.0.shards();
+        let shards = self.map.shards();
         let mut rebuilt = 0;
         for (at, shard) in shards.iter().enumerate().skip(from).take(tables) {
             let needs = |buckets, len, capacity| rebuilt_buckets(buckets, len, capacity - len);
@@ -293,6 +341,7 @@ mod tests {
         for hash in (0..100u8).map(|key| KeyHash::new(0, &[key])) {
             // An entry without a collision lies in its first bucket.
             index.put(hash, Place::new(1, 2));
+            index.prefetch([hash].into_iter(), drop);
             let [_, first] = index.first_addresses(hash);
             let place = std::ptr::from_ref(index.hold(hash).unwrap().0.value()).addr();
             assert!((first..first + size_of::<(IndexKey, [u8; 5])>()).contains(&place));

@@ -22,6 +22,7 @@ mod versions;
 mod walk;
 
 pub use config::StoreConfig;
+pub use index::PREFETCH_MAX;
 pub use log::record::INLINE_VALUE_BYTES_MAX;
 pub use replica::StoreReplica;
 pub use replica::forgotten::Forgotten;
@@ -41,15 +42,15 @@ pub use versions::prefix_floors::PREFIX_FLOORS_MAX;
 pub use walk::FullWalk;
 
 use crate::eviction::reclaim::EvictionDebt;
-use crate::log::arena::Place;
-use crate::log::record::Record;
 use crate::namespaces::retention::Retention;
 use crate::shared::StoreShared;
 use crate::state::{StripeLock, lock};
 use crate::stripe::{StoreRequest, Stripe};
+use crossbeam_utils::CachePadded;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{HashedKey, Key, Op, Outcome, Timestamp};
 use ringcached_ring::KeyHash;
+use ringcached_sync::Published;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 
@@ -60,9 +61,17 @@ const STORE_BYTES_MIN: u64 = 4 << 20;
 /// probation.
 const STRIPE_BYTES_MIN: u64 = 8 << 20;
 
-/// Maximum stripes of a store. With 64 stripes and eight threads that write at once, two threads
-/// collide in every third write.
-const STRIPES_MAX: u32 = 64;
+/// The most stripes that a store has for the sake of its size. With 64 stripes and eight threads that
+/// write at once, two threads collide in every third write.
+const STRIPES_FOR_SIZE_MAX: u64 = 64;
+
+/// With more threads than this, a store has [`STRIPES_PER_THREAD`] stripes for each, even if that halves
+/// their minimum size and so costs a few hits.
+const FEW_THREADS: usize = 4;
+const STRIPES_PER_THREAD: usize = 8;
+
+/// Eviction keeps a set of stripes in the bits of one number.
+const STRIPES_MAX: u64 = u128::BITS as u64;
 
 /// Whether a read keeps its item in memory for longer, and appears in the statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,28 +92,31 @@ enum Lookup<R> {
     Expired,
 }
 
-/// Keys that are prefetched together. A processor can have fewer loads than this in flight.
-pub const PREFETCH_MAX: usize = 32;
-
 impl Store {
     /// Creates an empty store.
     #[must_use]
     pub fn new(config: &StoreConfig, now: Timestamp) -> Self {
         let memory = config.memory.max(STORE_BYTES_MIN);
-        let stripes = stripes_for(memory, config.item_bytes_max);
+        let stripes = stripes_for(memory, config);
         let shared = StoreShared::new(&StoreConfig { memory, ..*config }, stripes, now);
-        let retention = Arc::new(Retention::new(NamespaceTable::default(), Arc::default(), memory));
+        let retention =
+            Published::new(Retention::new(NamespaceTable::default(), Arc::default(), memory));
         let store = Self {
             stripes: (0..stripes)
                 .map(|number| {
-                    StripeLock(Mutex::new(Stripe::new(number, config, Arc::clone(&retention))))
+                    StripeLock(Mutex::new(Stripe::new(
+                        number,
+                        config,
+                        Arc::clone(&retention.load()),
+                    )))
                 })
                 .collect(),
             shared,
             item_bytes_max: config.item_bytes_max,
             flush_at_ms: AtomicU64::new(0),
-            crawler: Mutex::default(),
-            retention: Mutex::new(retention),
+            crawler: CachePadded::default(),
+            retention,
+            retention_change: Mutex::default(),
         };
         store.limit_memory(memory);
         store
@@ -176,11 +188,7 @@ impl Store {
         visit: impl FnOnce(&StoredItem<'_>) -> R,
     ) -> Lookup<R> {
         let Some(guard) = self.shared.index.hold(key.hash) else { return Lookup::Missing };
-        let place = guard.place();
-        let Some(segment) = self.shared.arena.segment(place.segment) else {
-            return Lookup::Missing;
-        };
-        let record = Record::at(&segment, place.word);
+        let Some(record) = self.shared.record(&guard) else { return Lookup::Missing };
         if !record.has_key(key.key) {
             return Lookup::Missing;
         }
@@ -198,18 +206,10 @@ impl Store {
     /// Each request waits for memory three times in a row. Here many keys wait at once, and a
     /// hundred reads after this call take less than half the time. A single key gains nothing.
     pub fn prefetch(&self, hashes: &[KeyHash]) {
-        const NOWHERE: Place = Place { segment: u32::MAX, word: 0 };
-        let mut places = [NOWHERE; PREFETCH_MAX];
         for hashes in hashes.chunks(PREFETCH_MAX).filter(|hashes| hashes.len() > 1) {
-            for hash in hashes {
-                self.shared.index.prefetch(*hash);
-            }
-            for (place, hash) in places.iter_mut().zip(hashes) {
-                *place = self.shared.index.place(*hash).unwrap_or(NOWHERE);
-            }
-            for place in &places[..hashes.len()] {
-                self.shared.arena.prefetch(*place);
-            }
+            self.shared
+                .index
+                .prefetch(hashes.iter().copied(), |place| self.shared.arena.prefetch(place));
         }
     }
 
@@ -245,18 +245,18 @@ impl Store {
     /// to reuse its memory.
     #[must_use]
     pub fn value_buffer(&self, bytes: usize) -> Vec<u8> {
-        self.shared.pool.take(bytes)
+        self.shared.pool_of(0).take(bytes)
     }
 
     /// Wraps a large value so that [`Store::apply_with_large_value`] can keep it without a copy.
     #[must_use]
     pub fn share(&self, bytes: Vec<u8>) -> SharedValue {
-        SharedValue::new(bytes, &self.shared.pool)
+        SharedValue::new(bytes, self.shared.pool_of(0))
     }
 
     /// Returns the buffer of a large value that was not stored, so that its memory can be reused.
     pub fn recycle_buffer(&self, bytes: Vec<u8>) {
-        self.shared.pool.put_back(bytes);
+        self.shared.pool_of(0).put_back(bytes);
     }
 
     /// Runs `write` under the lock of the key's stripe. Afterwards other stripes evict what this
@@ -297,8 +297,13 @@ impl Store {
     /// Returns the items evicted since the last call, or the last of them if there were many.
     /// `keep_recording` sets whether further evictions are recorded for the next call.
     pub fn take_evicted(&self, keep_recording: bool) -> impl Iterator<Item = Evicted> + use<> {
-        self.shared.evictions.set_recording(keep_recording);
-        self.shared.evictions.take().into_iter()
+        let evictions = &self.shared.evictions;
+        if keep_recording {
+            evictions.start_recording();
+        } else {
+            evictions.stop_recording();
+        }
+        evictions.take().into_iter()
     }
 
     /// Statistics of the store.
@@ -312,7 +317,8 @@ impl Store {
             ..StoreStats::default()
         };
         figures.index_bytes = self.shared.weigh_index() as u64;
-        figures.memory = figures.index_bytes + (self.shared.pool.bytes() + misses.bytes()) as u64;
+        figures.memory =
+            figures.index_bytes + (self.shared.pool_of(0).bytes() + misses.bytes()) as u64;
         figures.memory += memory.lent() as u64;
         for stripe in &self.stripes {
             lock(stripe).add_to(&mut figures);
@@ -354,7 +360,7 @@ impl Store {
     /// Changes the limit of the store's memory. Later writes and the crawler evict the excess step
     /// by step.
     pub fn limit_memory(&self, bytes: u64) {
-        self.shared.pool.limit(bytes);
+        self.shared.pool_of(0).limit(bytes);
         self.shared.arena.limit_kept_pages(bytes);
         self.shared.memory.set_limit(bytes);
         self.change_retention(None, None);
@@ -363,8 +369,12 @@ impl Store {
 
 /// The number of stripes. Each needs enough memory to choose well what to evict, and to take the
 /// largest item.
-fn stripes_for(memory: u64, item_bytes_max: usize) -> u32 {
-    let least = STRIPE_BYTES_MIN.max(4 * item_bytes_max as u64);
-    let stripes = (memory / least).clamp(1, u64::from(STRIPES_MAX));
-    1 << stripes.ilog2()
+fn stripes_for(memory: u64, config: &StoreConfig) -> u32 {
+    let fitting = |bytes_min: u64| memory / bytes_min.max(4 * config.item_bytes_max as u64);
+    let mut stripes = fitting(STRIPE_BYTES_MIN).min(STRIPES_FOR_SIZE_MAX);
+    if config.threads > FEW_THREADS {
+        let wanted = (STRIPES_PER_THREAD * config.threads) as u64;
+        stripes = stripes.max(fitting(STRIPE_BYTES_MIN / 2).min(wanted));
+    }
+    1 << stripes.clamp(1, STRIPES_MAX).ilog2()
 }

@@ -2,7 +2,7 @@
 
 use crate::config::StoreConfig;
 use crate::eviction::memory::Memory;
-use crate::index::{ENTRY_BYTES, Index};
+use crate::index::{ENTRY_BYTES, Index, PlaceGuard};
 use crate::log::arena::{Arena, Place};
 use crate::log::group::NamespaceUsage;
 use crate::log::record::{KeyRoom, Record};
@@ -14,9 +14,10 @@ use crate::replica::retired::{Retired, RetiredBy};
 use crate::stats::evictions::Evictions;
 use crate::stats::misses::MissTracker;
 use crate::values::found::StoredItem;
-use crate::values::large::LargeValues;
+use crate::values::large::StripedValues;
 use crate::values::pool::Pool;
 use crate::versions::prefix_floors::PrefixFloors;
+use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
@@ -32,8 +33,8 @@ pub(crate) struct StoreShared {
     pub(crate) usage: NamespaceUsage,
     pub(crate) index: Index,
     pub(crate) arena: Arena,
-    pub(crate) large_values: LargeValues,
-    pub(crate) pool: Arc<Pool>,
+    pub(crate) large_values: StripedValues,
+    pools: Box<[Arc<Pool>]>,
     pub(crate) digests: Digests,
     pub(crate) forgotten: Forgotten,
     pub(crate) retired: Retired,
@@ -48,15 +49,15 @@ pub(crate) struct StoreShared {
     /// Access times are relative to this second.
     pub(crate) epoch_s: u32,
     /// The lowest version count that was granted to no stripe's clock yet.
-    free_count: AtomicU64,
+    free_count: CachePadded<AtomicU64>,
     /// Milliseconds by which the time of versions is ahead of this node's clock.
     lead_ms: AtomicU64,
     /// All items with this version or an older one are flushed.
     floor: AtomicU64,
     /// Number of flushes of all items.
     flushes: AtomicU64,
-    /// Number of times that an item moved to another place.
-    moved: AtomicU64,
+    /// Number of times that an item moved to another place, by stripe.
+    moved: Box<[CachePadded<AtomicU64>]>,
     /// Whether a delete leaves a tombstone.
     tombstones: AtomicBool,
 }
@@ -64,38 +65,50 @@ pub(crate) struct StoreShared {
 impl StoreShared {
     pub(crate) fn new(config: &StoreConfig, stripes: u32, now: Timestamp) -> Self {
         let StoreConfig { memory, slot_bits, seed, evicts, .. } = *config;
-        let pool = Arc::<Pool>::default();
+        let threads = config.threads.max(1);
+        let pool = Pool::new(threads);
         let misses = MissTracker::new(memory);
         Self {
             evicts,
-            memory: Memory::new(stripes, misses.bytes(), Arc::clone(&pool)),
+            memory: Memory::new(stripes, misses.bytes(), pool.clone()),
             usage: NamespaceUsage::default(),
             index: Index::new(memory),
             arena: Arena::new(),
-            large_values: LargeValues::default(),
-            pool,
+            large_values: StripedValues::new(stripes),
+            pools: (0..threads).map(|worker| pool.for_worker(worker)).collect(),
             digests: Digests::new(slot_bits),
             forgotten: Forgotten::new(slot_bits),
             retired: Retired::new(slot_bits),
             prefix_floors: PrefixFloors::default(),
             evictions: Evictions::default(),
-            recent_reads: ReadLog::default(),
-            reported_reads: ReadLog::default(),
+            recent_reads: ReadLog::new(threads),
+            reported_reads: ReadLog::new(threads),
             misses,
             seed,
             epoch_s: now.unix_s(),
-            free_count: AtomicU64::new(0),
+            free_count: CachePadded::default(),
             lead_ms: AtomicU64::new(0),
             floor: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
-            moved: AtomicU64::new(0),
+            moved: (0..stripes).map(|_| CachePadded::default()).collect(),
             tombstones: AtomicBool::new(false),
         }
+    }
+
+    /// The pool of a worker. Other threads share these.
+    pub(crate) fn pool_of(&self, worker: usize) -> &Arc<Pool> {
+        &self.pools[worker % self.pools.len()]
     }
 
     /// Hashes the key of a record: records do not store the hash.
     pub(crate) fn hash(&self, record: Record<'_>) -> KeyHash {
         KeyHash::new(self.seed, record.key(&mut KeyRoom::new()).bytes())
+    }
+
+    /// The record of an index entry. Its segment needs no lock, because the entry keeps it from being reused.
+    #[inline]
+    pub(crate) fn record<'a>(&'a self, entry: &'a PlaceGuard<'_>) -> Option<Record<'a>> {
+        self.arena.words_at(entry.place()).map(Record::of)
     }
 
     /// The item or tombstone of a record.
@@ -128,7 +141,7 @@ impl StoreShared {
     #[inline]
     pub(crate) fn count_read(&self, record: Record<'_>, hash: KeyHash, now: Timestamp) {
         if record.count_read(self.second(now)) {
-            self.recent_reads.add(hash);
+            self.recent_reads.add(hash.0 as usize, hash);
         }
     }
 
@@ -160,7 +173,10 @@ impl StoreShared {
     /// forward without end.
     pub(crate) fn observe_peer_time(&self, time: Timestamp, now: Timestamp) {
         let lead_ms = time.unix_ms().saturating_sub(now.unix_ms() + 1);
-        self.lead_ms.fetch_max(lead_ms, Ordering::Relaxed);
+        // Every request reads this cache line.
+        if lead_ms > self.lead_ms.load(Ordering::Relaxed) {
+            self.lead_ms.fetch_max(lead_ms, Ordering::Relaxed);
+        }
     }
 
     /// Learns the time from a version that another node assigned. A short lead is ignored, because
@@ -324,13 +340,13 @@ impl StoreShared {
     }
 
     /// Counts a move of an item. The caller holds the stripe's lock.
-    pub(crate) fn count_moved(&self) {
-        self.moved.fetch_add(1, Ordering::Release);
+    pub(crate) fn count_moved(&self, stripe: u32) {
+        self.moved[stripe as usize].fetch_add(1, Ordering::Release);
     }
 
     /// Number of times that an item moved to another place.
     pub(crate) fn moved(&self) -> u64 {
-        self.moved.load(Ordering::Acquire)
+        self.moved.iter().map(|moved| moved.load(Ordering::Acquire)).sum()
     }
 
     pub(crate) fn flushes(&self) -> u64 {

@@ -5,11 +5,12 @@ use crate::log::arena::Segment;
 use crate::namespaces::retention::Retention;
 use crate::shared::StoreShared;
 use crate::stripe::Stripe;
+use crossbeam_utils::CachePadded;
 use ringcached_ring::KeyHash;
-use ringcached_sync::Locked;
+use ringcached_sync::{Locked, Published};
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
+use std::sync::{Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 /// The items of this node, in memory.
@@ -20,9 +21,11 @@ pub struct Store {
     pub(crate) item_bytes_max: usize,
     /// When a scheduled flush is due, in milliseconds since 1970; zero if none is scheduled.
     pub(crate) flush_at_ms: AtomicU64,
-    pub(crate) crawler: Mutex<CrawlPosition>,
-    /// The rules that all stripes have. The lock keeps two changes apart.
-    pub(crate) retention: Mutex<Arc<Retention>>,
+    pub(crate) crawler: CachePadded<Mutex<CrawlPosition>>,
+    /// The rules that all stripes have.
+    pub(crate) retention: Published<Retention>,
+    /// Keeps two changes of the rules apart.
+    pub(crate) retention_change: Mutex<()>,
 }
 
 /// A stripe with its lock. The alignment keeps the locks of two stripes out of one cache line.

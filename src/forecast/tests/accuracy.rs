@@ -96,6 +96,7 @@ impl StoreTrial {
                 slot_bits: 16,
                 node: 1,
                 evicts: true,
+                threads: 1,
             };
             Store::new(&config, START)
         };

@@ -5,7 +5,6 @@
 //! the largest stripe evicts as much afterwards.
 
 use crate::values::pool::Pool;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Memory may exceed its limit by this part (1 / 128). A large value takes up to a page more than
@@ -31,7 +30,7 @@ pub(crate) struct Memory {
     lent: AtomicUsize,
     /// Bytes of tables whose size never changes.
     fixed: usize,
-    pool: Arc<Pool>,
+    pool: Pool,
     /// Bytes that each stripe claims.
     stripes: Box<[AtomicUsize]>,
     /// Bytes that each stripe has beyond its share and cannot evict, and their sum.
@@ -41,7 +40,7 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// An account for this many stripes and `fixed` bytes beside them, without a limit yet.
-    pub(crate) fn new(stripes: u32, fixed: usize, pool: Arc<Pool>) -> Self {
+    pub(crate) fn new(stripes: u32, fixed: usize, pool: Pool) -> Self {
         Self {
             limit: AtomicUsize::new(0),
             taken: AtomicUsize::new(0),
@@ -144,7 +143,7 @@ impl Memory {
     }
 
     /// The stripe that claims the most memory, except for those whose bit is set in `skipped`.
-    pub(crate) fn largest_except(&self, skipped: u64) -> Option<usize> {
+    pub(crate) fn largest_except(&self, skipped: u128) -> Option<usize> {
         let bytes = |&other: &usize| self.stripes[other].load(Ordering::Relaxed);
         (0..self.stripes.len()).filter(|&other| skipped >> other & 1 == 0).max_by_key(bytes)
     }

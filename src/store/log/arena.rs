@@ -3,14 +3,14 @@
 //! A segment holds records of any size. Space freed by one workload therefore serves any other, and
 //! value sizes cause no fragmentation.
 
-use crate::log::pages::{PAGE_WORDS, PAGES_MAX, PagePool, Pages};
+use crate::log::pages::{PAGE_WORDS, PAGES_MAX, PageAddress, PagePool, Pages};
 use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crossbeam_queue::SegQueue;
 use prefetch_index::prefetch_index;
 use ringcached_protocol::item::Expiry;
-use ringcached_sync::Locked;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 /// Words of the largest segment. That is 256 KiB, so the position of a record fits into 16 bits.
 pub(crate) const SEGMENT_WORDS: usize = PAGES_MAX * PAGE_WORDS;
@@ -239,20 +239,34 @@ const BLOCK: usize = 1 << 10;
 /// With this many blocks the table covers 4 TiB, as much as a [`Place`] can address.
 const BLOCKS: usize = (1 << 24) / BLOCK;
 
-/// All segments, by number. Threads that read or append take a slot's read lock. The write lock is
-/// taken only to add a segment or to free its memory, when none of its records is in the index.
+/// All segments, by number. A stripe takes a slot's read lock to work on its segment. The write lock is
+/// taken only to add a segment or to free its memory, when none of its records is in the index. Readers
+/// take neither.
 #[derive(Debug)]
 pub(crate) struct Arena {
-    blocks: Box<[OnceLock<Box<[Slot]>>]>,
-    numbers: Mutex<Numbers>,
+    blocks: Box<[OnceLock<Box<SegmentBlock>>]>,
+    next_number: AtomicU32,
+    free_numbers: SegQueue<u32>,
     pages: Arc<PagePool>,
 }
 
-/// The segment numbers in use.
+#[derive(Debug)]
+struct SegmentBlock {
+    slots: Box<[PaddedSlot; BLOCK]>,
+    addresses: [PageAddress; BLOCK],
+}
+
+/// Neighbouring segments belong to different stripes, so their locks must not share a cache line.
 #[derive(Debug, Default)]
-struct Numbers {
-    next: u32,
-    free: Vec<u32>,
+#[repr(align(64))]
+struct PaddedSlot(Slot);
+
+impl SegmentBlock {
+    fn new() -> Box<Self> {
+        let slots: Box<[_]> = (0..BLOCK).map(|_| PaddedSlot::default()).collect();
+        let slots = slots.try_into().expect("the length is that of a block");
+        Box::new(Self { slots, addresses: std::array::from_fn(|_| PageAddress::default()) })
+    }
 }
 
 /// A segment that cannot be freed while this guard is held.
@@ -280,7 +294,8 @@ impl Arena {
     pub(crate) fn new() -> Self {
         Self {
             blocks: (0..BLOCKS).map(|_| OnceLock::new()).collect(),
-            numbers: Mutex::default(),
+            next_number: AtomicU32::new(0),
+            free_numbers: SegQueue::new(),
             pages: PagePool::new(),
         }
     }
@@ -292,30 +307,24 @@ impl Arena {
 
     /// Numbers handed out so far; all segments have smaller ones.
     pub(crate) fn numbers(&self) -> u32 {
-        self.numbers.locked().next
+        self.next_number.load(Ordering::Acquire)
     }
 
     /// Allocates a segment of this many words. Returns none if all numbers are in use.
     pub(crate) fn take(&self, stripe: u32, words: usize) -> Option<(u32, Arc<Segment>)> {
         let number = self.number()?;
-        let block = self.blocks[number as usize / BLOCK]
-            .get_or_init(|| (0..BLOCK).map(|_| RwLock::new(None)).collect());
+        let block = self.blocks[number as usize / BLOCK].get_or_init(SegmentBlock::new);
         let segment = Arc::new(Segment::new(stripe, self.pages.take(words.div_ceil(PAGE_WORDS))));
-        let mut slot =
-            block[number as usize % BLOCK].write().unwrap_or_else(PoisonError::into_inner);
+        block.addresses[number as usize % BLOCK].set(&segment.words);
+        let mut slot = self.slot(number)?.write().unwrap_or_else(PoisonError::into_inner);
         *slot = Some(Arc::clone(&segment));
         Some((number, segment))
     }
 
     fn number(&self) -> Option<u32> {
-        let mut numbers = self.numbers.locked();
-        if let Some(number) = numbers.free.pop() {
-            return Some(number);
-        }
-        let number = numbers.next;
-        ((number as usize) < BLOCKS * BLOCK).then(|| {
-            numbers.next += 1;
-            number
+        let next = |number| ((number as usize) < BLOCKS * BLOCK).then_some(number + 1);
+        self.free_numbers.pop().or_else(|| {
+            self.next_number.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).ok()
         })
     }
 
@@ -324,23 +333,29 @@ impl Arena {
         if let Some(slot) = self.slot(number) {
             *slot.write().unwrap_or_else(PoisonError::into_inner) = None;
         }
-        self.numbers.locked().free.push(number);
+        self.free_numbers.push(number);
     }
 
     #[inline]
     fn slot(&self, number: u32) -> Option<&Slot> {
         let block = self.blocks.get(number as usize / BLOCK)?.get()?;
-        Some(&block[number as usize % BLOCK])
+        Some(&block.slots[number as usize % BLOCK].0)
+    }
+
+    /// The words from a place on, without a lock. They are a record only while the index points to them.
+    #[inline]
+    pub(crate) fn words_at(&self, place: Place) -> Option<&[AtomicU32]> {
+        let block = self.blocks.get(place.segment as usize / BLOCK)?.get()?;
+        block.addresses[place.segment as usize % BLOCK].words_from(place.word)
     }
 
     /// Starts to load the record at `place` into the cache. The place was looked up earlier, so it
     /// may hold another record by now, or none.
     #[inline]
     pub(crate) fn prefetch(&self, place: Place) {
-        let Some(segment) = self.segment(place.segment) else { return };
-        // An ordinary load would have to finish before the segment is unlocked.
+        let Some(words) = self.words_at(place) else { return };
         for line in 0..LINES_PREFETCHED {
-            prefetch_index(&*segment.words, place.word as usize + line * LINE_WORDS);
+            prefetch_index(words, line * LINE_WORDS);
         }
     }
 

@@ -7,6 +7,7 @@ use crate::log::arena::Segment;
 use crate::log::queue::{NumberedSegment, Queue};
 use crate::log::queue_id::{GroupId, QueueId, QueueKind};
 use crate::stats::NamespaceStats;
+use crossbeam_utils::CachePadded;
 use ringcached_namespace::NAMESPACE_IDS;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -38,8 +39,7 @@ pub(crate) struct ItemGroup {
 /// ones, so only this sum can be held against a minimum or a maximum. It is current only for the
 /// namespaces that have one: writes to the others share no cache line for it.
 #[derive(Debug)]
-#[repr(align(128))]
-pub(crate) struct NamespaceUsage([AtomicUsize; 2 * NAMESPACE_IDS]);
+pub(crate) struct NamespaceUsage(Box<[CachePadded<AtomicUsize>]>);
 
 impl Groups {
     #[inline]
@@ -196,6 +196,6 @@ impl NamespaceUsage {
 
 impl Default for NamespaceUsage {
     fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicUsize::new(0)))
+        Self((0..2 * NAMESPACE_IDS).map(|_| CachePadded::default()).collect())
     }
 }

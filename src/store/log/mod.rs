@@ -309,7 +309,7 @@ impl RecordLog {
         self.groups.count_appended(&to, words);
         to.cover_expiry(record.expiry());
         to.cover_value_len(record.value_len());
-        shared.count_moved();
+        shared.count_moved(self.stripe);
         let old = shared.index.put(hash, Place::new(to_number, to_word));
         debug_assert_eq!(old, Some(place), "a live record is in the index");
         self.kill(segment, record);
@@ -430,7 +430,7 @@ impl RecordLog {
     /// Keeps a large value outside the segments. Returns the number by which a record refers to it.
     pub(crate) fn keep_large_value(&mut self, shared: &StoreShared, value: SharedValue) -> u32 {
         self.large_bytes += value.memory();
-        let number = shared.large_values.keep(value);
+        let number = shared.large_values.keep(self.stripe, value);
         shared.memory.set_claimed(self.stripe, self.claimed_bytes());
         number
     }

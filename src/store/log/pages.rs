@@ -4,11 +4,11 @@
 //! they left holes of up to 30 % of the memory limit. So address space is reserved in bulk and never
 //! returned, and only the pages in it come and go.
 
-use ringcached_sync::Locked;
+use crossbeam_queue::SegQueue;
 use rustix::mm::{Advice, madvise};
 use std::ops::Deref;
-use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The unit of [`Pages`], 4 KiB. A system with larger pages gets back only those that are entirely unused.
 pub(crate) const PAGE_WORDS: usize = 1 << 10;
@@ -20,17 +20,27 @@ pub(crate) const PAGES_MAX: usize = 64;
 /// about as much as a write.
 const KEPT_PART: u64 = 256;
 
-/// Address space is reserved 32 MiB at a time. The allocator always maps a block of that size, so it takes no
+/// Address space is reserved 32 MiB at a time at first. The allocator always maps a block of that size, so it takes no
 /// memory until it is written.
 const RESERVED_WORDS: usize = 8 << 20;
+
+/// Reservations double in size after this many, so that a short table covers more than any store needs.
+const RESERVATIONS_PER_SIZE: usize = 16;
+
+/// The address space of all stores in the process.
+static RESERVATIONS: [OnceLock<&[AtomicU32]>; 256] = [const { OnceLock::new() }; 256];
+
+/// The number of largest extents that have been cut from the reservations.
+static EXTENTS_CUT: AtomicUsize = AtomicUsize::new(0);
 
 /// A piece of address space. Its length is a power of two, and it is aligned to that.
 type PageExtent = &'static [AtomicU32];
 const EXTENT_SIZES: usize = PAGES_MAX.ilog2() as usize + 1;
 
-/// The unused extents of all stores in the process. None of their pages is resident.
-static ADDRESS_SPACE: Mutex<AddressSpace> =
-    Mutex::new(AddressSpace([const { Vec::new() }; EXTENT_SIZES]));
+/// The unused extents of all stores in the process, by the logarithm of their number of pages. None of
+/// their pages is resident.
+static UNUSED_EXTENTS: [SegQueue<PageExtent>; EXTENT_SIZES] =
+    [const { SegQueue::new() }; EXTENT_SIZES];
 
 /// Pages with arbitrary contents. They return to their pool when this is dropped.
 #[derive(Debug)]
@@ -43,18 +53,40 @@ pub(crate) struct Pages {
 
 /// Hands out the pages of one store, and keeps a few unused ones resident.
 #[derive(Debug)]
-pub(crate) struct PagePool(Mutex<KeptPages>);
-
-#[derive(Debug)]
-struct KeptPages {
+pub(crate) struct PagePool {
     /// Indexed by the number of resident pages.
-    extents: [Vec<PageExtent>; PAGES_MAX + 1],
-    pages: usize,
-    pages_max: usize,
+    kept: Box<[SegQueue<PageExtent>]>,
+    /// Raised before an extent is kept and lowered after it is taken, so it never falls below zero.
+    pages: AtomicUsize,
+    pages_max: AtomicUsize,
 }
 
-/// Extents, indexed by the logarithm of their number of pages.
-struct AddressSpace([Vec<PageExtent>; EXTENT_SIZES]);
+/// Refers to [`Pages`] without a lock or a reference count, by a word offset and, in the lowest byte, the
+/// number of their reservation. It does not keep them from being reused.
+#[derive(Debug, Default)]
+pub(crate) struct PageAddress(AtomicU64);
+
+impl PageAddress {
+    pub(crate) fn set(&self, pages: &Pages) {
+        let first = pages.as_ptr();
+        let address = RESERVATIONS.iter().enumerate().find_map(|(number, words)| {
+            let range = words.get()?.as_ptr_range();
+            range
+                .contains(&first)
+                .then(|| (((first.addr() - range.start.addr()) / 4) as u64) << 8 | number as u64)
+        });
+        self.0.store(address.expect("all pages are reserved"), Ordering::Relaxed);
+    }
+
+    /// The words from this one on. They may reach beyond the end of the pages.
+    #[inline]
+    pub(crate) fn words_from(&self, word: u32) -> Option<&'static [AtomicU32]> {
+        let address = self.0.load(Ordering::Relaxed);
+        RESERVATIONS[usize::from(address as u8)]
+            .get()?
+            .get((address >> 8) as usize + word as usize..)
+    }
+}
 
 impl Deref for Pages {
     type Target = [AtomicU32];
@@ -67,7 +99,9 @@ impl Deref for Pages {
 
 impl Drop for Pages {
     fn drop(&mut self) {
-        self.pool.0.locked().keep(self.extent, self.words.len() / PAGE_WORDS);
+        let pages = self.words.len() / PAGE_WORDS;
+        self.pool.pages.fetch_add(pages, Ordering::Relaxed);
+        self.pool.kept[pages].push(self.extent);
         self.pool.release_excess();
     }
 }
@@ -75,30 +109,44 @@ impl Drop for Pages {
 impl PagePool {
     /// A pool that keeps nothing until it has a limit.
     pub(crate) fn new() -> Arc<Self> {
-        let kept =
-            KeptPages { extents: [const { Vec::new() }; PAGES_MAX + 1], pages: 0, pages_max: 0 };
-        Arc::new(Self(Mutex::new(kept)))
+        let kept = (0..=PAGES_MAX).map(|_| SegQueue::new()).collect();
+        Arc::new(Self { kept, pages: AtomicUsize::new(0), pages_max: AtomicUsize::new(0) })
     }
 
     /// Takes between one and [`PAGES_MAX`] pages.
     pub(crate) fn take(self: &Arc<Self>, pages: usize) -> Pages {
-        let kept = self.0.locked().take(pages);
-        let extent = kept.unwrap_or_else(|| ADDRESS_SPACE.locked().take(pages.next_power_of_two()));
+        let extent =
+            self.take_kept(pages).unwrap_or_else(|| take_unused(pages.next_power_of_two()));
         Pages { words: &extent[..pages * PAGE_WORDS], extent, pool: Arc::clone(self) }
     }
 
     /// Sets the pool's limit for a store with this many bytes of memory.
     pub(crate) fn limit(&self, store_bytes: u64) {
-        self.0.locked().pages_max = (store_bytes / KEPT_PART) as usize / (4 * PAGE_WORDS);
+        let pages_max = (store_bytes / KEPT_PART) as usize / (4 * PAGE_WORDS);
+        self.pages_max.store(pages_max, Ordering::Relaxed);
         self.release_excess();
     }
 
     fn release_excess(&self) {
-        // The system call happens outside both locks.
-        for extent in std::iter::from_fn(|| self.0.locked().take_excess()) {
+        while let Some(extent) = self.take_excess() {
             advise(extent, PageAdvice::Discard);
-            ADDRESS_SPACE.locked().of_size(extent.len() / PAGE_WORDS).push(extent);
+            unused_of_size(extent.len() / PAGE_WORDS).push(extent);
         }
+    }
+
+    /// If too many pages are kept, takes an extent of the size that has most of them.
+    fn take_excess(&self) -> Option<PageExtent> {
+        if self.pages.load(Ordering::Relaxed) <= self.pages_max.load(Ordering::Relaxed) {
+            return None;
+        }
+        let sizes = (1..=PAGES_MAX).filter(|&pages| !self.kept[pages].is_empty());
+        self.take_kept(sizes.max_by_key(|&pages| pages * self.kept[pages].len())?)
+    }
+
+    fn take_kept(&self, pages: usize) -> Option<PageExtent> {
+        let extent = self.kept[pages].pop()?;
+        self.pages.fetch_sub(pages, Ordering::Relaxed);
+        Some(extent)
     }
 }
 
@@ -108,42 +156,35 @@ impl Drop for PagePool {
     }
 }
 
-impl KeptPages {
-    fn keep(&mut self, extent: PageExtent, pages: usize) {
-        self.extents[pages].push(extent);
-        self.pages += pages;
-    }
+fn unused_of_size(pages: usize) -> &'static SegQueue<PageExtent> {
+    &UNUSED_EXTENTS[pages.ilog2() as usize]
+}
 
-    fn take(&mut self, pages: usize) -> Option<PageExtent> {
-        self.extents[pages].pop().inspect(|_| self.pages -= pages)
-    }
+fn take_unused(pages: usize) -> PageExtent {
+    unused_of_size(pages).pop().unwrap_or_else(|| {
+        let largest = unused_of_size(PAGES_MAX).pop().unwrap_or_else(cut_largest_extent);
+        let (first, rest) = largest.split_at(pages * PAGE_WORDS);
+        rest.chunks_exact(first.len()).for_each(|extent| unused_of_size(pages).push(extent));
+        first
+    })
+}
 
-    /// If too many pages are kept, takes an extent of the size that has most of them.
-    fn take_excess(&mut self) -> Option<PageExtent> {
-        if self.pages <= self.pages_max {
-            return None;
+fn cut_largest_extent() -> PageExtent {
+    let mut to_skip = EXTENTS_CUT.fetch_add(1, Ordering::Relaxed);
+    for (number, words) in RESERVATIONS.iter().enumerate() {
+        let words =
+            words.get_or_init(|| reserve(RESERVED_WORDS << (number / RESERVATIONS_PER_SIZE)));
+        let (extents, _) = words.as_chunks::<{ PAGES_MAX * PAGE_WORDS }>();
+        if let Some(extent) = extents.get(to_skip) {
+            return extent;
         }
-        self.take((1..=PAGES_MAX).max_by_key(|&pages| pages * self.extents[pages].len())?)
+        to_skip -= extents.len();
     }
+    panic!("the stores of this process take more than 32 TiB");
 }
 
-impl AddressSpace {
-    fn of_size(&mut self, pages: usize) -> &mut Vec<PageExtent> {
-        &mut self.0[pages.ilog2() as usize]
-    }
-
-    fn take(&mut self, pages: usize) -> PageExtent {
-        self.of_size(pages).pop().unwrap_or_else(|| {
-            let larger = if pages < PAGES_MAX { self.take(PAGES_MAX) } else { reserve() };
-            let (first, rest) = larger.split_at(pages * PAGE_WORDS);
-            self.of_size(pages).extend(rest.chunks_exact(first.len()).rev());
-            first
-        })
-    }
-}
-
-fn reserve() -> &'static [AtomicU32] {
-    let words = Box::leak(bytemuck::zeroed_slice_box(RESERVED_WORDS));
+fn reserve(len: usize) -> &'static [AtomicU32] {
+    let words = Box::leak(bytemuck::zeroed_slice_box(len));
     advise(words, PageAdvice::NoHugePages);
     aligned(words, 4 * PAGE_WORDS * PAGES_MAX)
 }
@@ -184,7 +225,6 @@ fn advise(words: &[AtomicU32], advice: PageAdvice) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::atomic::Ordering;
 
     fn filled(pool: &Arc<PagePool>, pages: usize, value: u32) -> Pages {
         let taken = pool.take(pages);

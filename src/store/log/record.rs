@@ -202,7 +202,7 @@ fn last_word(rest: &[u8]) -> u32 {
 /// A record in a segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {
-    /// The words from the start of the record to the end of the segment.
+    /// The words from the start of the record on.
     words: &'a [AtomicU32],
     shape: u32,
 }
@@ -210,7 +210,12 @@ pub(crate) struct Record<'a> {
 impl<'a> Record<'a> {
     #[inline]
     pub(crate) fn at(segment: &'a Segment, word: u32) -> Self {
-        let words = &segment.words[word as usize..];
+        Self::of(&segment.words[word as usize..])
+    }
+
+    /// The record with which these words begin.
+    #[inline]
+    pub(crate) fn of(words: &'a [AtomicU32]) -> Self {
         Self { words, shape: words[0].load(Ordering::Relaxed) }
     }
 

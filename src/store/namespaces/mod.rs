@@ -19,7 +19,7 @@ impl Store {
     /// Applies these namespaces from now on. Items that are already stored have the protection of their
     /// new namespace at once, and count towards it when the crawler has reached them.
     pub fn set_namespaces(&self, table: &NamespaceTable) {
-        let is_change = self.retention.locked().table().list() != table.list();
+        let is_change = self.retention.load().table().list() != table.list();
         self.change_retention(Some(table), None);
         if is_change {
             self.crawler.locked().regroup_all();
@@ -29,7 +29,7 @@ impl Store {
     /// The namespaces that apply now.
     #[must_use]
     pub fn namespaces(&self) -> NamespaceTable {
-        self.retention.locked().table().clone()
+        self.retention.load().table().clone()
     }
 
     /// Gives all stripes the rules for the present memory limit, with whatever else has changed.
@@ -38,10 +38,12 @@ impl Store {
         table: Option<&NamespaceTable>,
         slots: Option<Arc<[bool]>>,
     ) {
-        let mut retention = self.retention.locked();
+        let _changing = self.retention_change.locked();
+        let retention = self.retention.load();
         let table = table.unwrap_or(retention.table()).clone();
         let slots = slots.unwrap_or(retention.replica_slots());
-        *retention = Arc::new(Retention::new(table, slots, self.shared.memory.limit() as u64));
+        self.retention.publish(Retention::new(table, slots, self.shared.memory.limit() as u64));
+        let retention = self.retention.load();
         for stripe in &self.stripes {
             lock(stripe).log_mut().set_retention(&self.shared, Arc::clone(&retention));
         }
@@ -75,7 +77,7 @@ impl Store {
 
     /// Evicts some of what exceeds a lowered maximum. Returns the number of records it looked at.
     pub(crate) fn trim_excess(&self, now: Timestamp, records_max: u64) -> u64 {
-        let retention = Arc::clone(&self.retention.locked());
+        let retention = self.retention.load();
         let mut looked_at = 0;
         for group in retention.over_max(&self.shared.usage) {
             let bytes = TRIM_STEP_BYTES.min(retention.quota(group).max.unwrap_or(0) / 4);

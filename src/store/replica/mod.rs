@@ -73,8 +73,7 @@ impl<'a> StoreReplica<'a> {
         visit: impl FnOnce(Key<'_>, &StoredItem<'_>) -> R,
     ) -> Option<R> {
         let guard = self.store.shared.index.hold(hash)?;
-        let segment = self.store.shared.arena.segment(guard.place().segment)?;
-        let record = Record::at(&segment, guard.place().word);
+        let record = self.store.shared.record(&guard)?;
         if self.store.shared.hash(record) != hash {
             return None;
         }
@@ -150,7 +149,7 @@ impl<'a> StoreReplica<'a> {
     /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
     /// that do not ask for all copies, and only for the order of eviction.
     pub fn set_replica_slots(self, slots: Arc<[bool]>) {
-        if slots != self.store.retention.locked().replica_slots() {
+        if slots != self.store.retention.load().replica_slots() {
             self.store.change_retention(None, Some(slots));
             self.store.crawler.locked().regroup_all();
         }

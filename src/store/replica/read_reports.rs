@@ -1,13 +1,10 @@
 //! Tells the other owners which items are read here, and counts the reads that they have served.
 
-use crate::PREFETCH_MAX;
-use crate::log::record::Record;
+use crate::index::PREFETCH_MAX;
 use crate::state::Store;
 use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
-use ringcached_sync::Locked;
-use std::sync::Arc;
 
 /// The reads that owners report to each other, so that all of them keep the popular items.
 #[derive(Clone, Copy, Debug)]
@@ -31,21 +28,33 @@ impl StoreReadReports<'_> {
     #[must_use]
     pub fn take_recent_reads(self) -> Vec<KeyHash> {
         let memory = &self.store.shared.memory;
-        self.store.shared.recent_reads.take(memory.taken() >= memory.limit() / 2)
+        let log = &self.store.shared.recent_reads;
+        if memory.taken() >= memory.limit() / 2 {
+            log.start_recording();
+        } else {
+            log.stop_recording();
+        }
+        log.take()
     }
 
     /// Adds a read of an item that is not in this store to those that its owners are told of.
     #[inline]
     pub fn report_read(self, hash: KeyHash) {
-        self.store.shared.recent_reads.add(hash);
-        self.store.shared.reported_reads.add(hash);
+        self.store.shared.recent_reads.add(hash.0 as usize, hash);
+        self.store.shared.reported_reads.add(hash.0 as usize, hash);
     }
 
     /// Takes the hashes that [`Self::report_read`] was given since the last call. They are recorded only
     /// while a namespace has hot replicas.
     #[must_use]
     pub fn take_reported_reads(self, namespaces: &NamespaceTable) -> Vec<KeyHash> {
-        self.store.shared.reported_reads.take(namespaces.has_copies(Copies::Hot))
+        let log = &self.store.shared.reported_reads;
+        if namespaces.has_copies(Copies::Hot) {
+            log.start_recording();
+        } else {
+            log.stop_recording();
+        }
+        log.take()
     }
 
     /// Counts reads that another owner has served. Without them this node would evict its copies of
@@ -60,11 +69,9 @@ impl StoreReadReports<'_> {
                     missing.push(hash);
                     continue;
                 };
-                let Some(segment) = self.store.shared.arena.segment(guard.place().segment) else {
-                    continue;
-                };
+                let Some(record) = self.store.shared.record(&guard) else { continue };
                 // The key is not compared: a rare hash collision only affects eviction.
-                Record::at(&segment, guard.place().word).count_read(second);
+                record.count_read(second);
             }
         }
         self.retain_worth_refilling(&mut missing);
@@ -74,7 +81,7 @@ impl StoreReadReports<'_> {
     /// Of items that were read elsewhere and are missing here, keeps those that deserve a hot replica:
     /// they were reported or evicted only a short while ago.
     fn retain_worth_refilling(self, missing: &mut Vec<KeyHash>) {
-        let retention = Arc::clone(&self.store.retention.locked());
+        let retention = self.store.retention.load();
         missing.retain(|&hash| {
             retention.table().has_copies(Copies::Hot)
                 && retention.is_replica_of(self.store.shared.digests.slot(hash))

@@ -1,6 +1,8 @@
 //! Records which items were read, so that the other owners do not evict their copies.
 
+use crossbeam_utils::CachePadded;
 use ringcached_ring::KeyHash;
+use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -12,10 +14,12 @@ pub const RECENT_READS_MAX: usize = 4096;
 /// time: they only influence eviction.
 ///
 /// Every read looks at `is_wanted`, which is on another cache line than `next`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ReadLog {
     is_wanted: AtomicBool,
-    ring: OnceLock<Box<RingBuffer>>,
+    workers: usize,
+    /// One for each worker, once reads have been wanted.
+    buffers: OnceLock<Box<[CachePadded<RingBuffer>]>>,
 }
 
 #[derive(Debug)]
@@ -29,32 +33,74 @@ struct RingBuffer {
 }
 
 impl ReadLog {
+    pub(crate) fn new(workers: usize) -> Self {
+        Self { is_wanted: AtomicBool::new(false), workers, buffers: OnceLock::new() }
+    }
+
+    /// Adds a read to a worker's buffer. Threads may share a buffer, so any number will do.
     #[inline]
-    pub(crate) fn add(&self, hash: KeyHash) {
+    pub(crate) fn add(&self, worker: usize, hash: KeyHash) {
         if self.is_wanted.load(Ordering::Relaxed)
-            && let Some(ring) = self.ring.get()
+            && let Some(buffers) = self.buffers.get()
         {
-            let at = ring.next.fetch_add(1, Ordering::Relaxed);
-            ring.hashes[at % RECENT_READS_MAX].store(hash.0, Ordering::Relaxed);
+            let buffer = &buffers[worker % buffers.len()];
+            let at = buffer.next.fetch_add(1, Ordering::Relaxed);
+            buffer.hashes[at % RECENT_READS_MAX].store(hash.0, Ordering::Relaxed);
         }
     }
 
-    /// Takes all hashes added since the last call. Further ones are added only if `is_wanted`.
-    pub(crate) fn take(&self, is_wanted: bool) -> Vec<KeyHash> {
-        if self.is_wanted.load(Ordering::Relaxed) != is_wanted {
-            self.is_wanted.store(is_wanted, Ordering::Relaxed);
+    pub(crate) fn start_recording(&self) {
+        self.buffers.get_or_init(|| (0..self.workers).map(|_| RingBuffer::new().into()).collect());
+        if !self.is_wanted.load(Ordering::Relaxed) {
+            self.is_wanted.store(true, Ordering::Relaxed);
         }
-        if !is_wanted && self.ring.get().is_none() {
-            return Vec::new();
+    }
+
+    pub(crate) fn stop_recording(&self) {
+        if self.is_wanted.load(Ordering::Relaxed) {
+            self.is_wanted.store(false, Ordering::Relaxed);
         }
-        let ring = self.ring.get_or_init(|| {
-            let hashes = std::array::from_fn(|_| AtomicU64::new(0));
-            Box::new(RingBuffer { next: AtomicUsize::new(0), taken: AtomicUsize::new(0), hashes })
+    }
+
+    /// Takes the hashes added since the last call. If there are more than [`RECENT_READS_MAX`], each worker
+    /// loses the same share of its oldest ones.
+    pub(crate) fn take(&self) -> Vec<KeyHash> {
+        let Some(buffers) = self.buffers.get() else { return Vec::new() };
+        let added: Vec<_> = buffers.iter().map(|buffer| buffer.take_positions()).collect();
+        let total = added.iter().map(Range::len).sum::<usize>().max(RECENT_READS_MAX);
+        let hashes = buffers.iter().zip(added).flat_map(|(buffer, added)| {
+            let count = added.len() * RECENT_READS_MAX / total;
+            (added.end - count..added.end)
+                .map(|at| buffer.hashes[at % RECENT_READS_MAX].swap(0, Ordering::Relaxed))
         });
-        let end = ring.next.load(Ordering::Relaxed);
-        let count = (end - ring.taken.swap(end, Ordering::Relaxed)).min(RECENT_READS_MAX);
-        let hashes = (end - count..end)
-            .map(|at| ring.hashes[at % RECENT_READS_MAX].swap(0, Ordering::Relaxed));
         hashes.filter(|&hash| hash != 0).map(KeyHash).collect()
+    }
+}
+
+impl RingBuffer {
+    fn new() -> Self {
+        let hashes = std::array::from_fn(|_| AtomicU64::new(0));
+        Self { next: AtomicUsize::new(0), taken: AtomicUsize::new(0), hashes }
+    }
+
+    fn take_positions(&self) -> Range<usize> {
+        let end = self.next.load(Ordering::Relaxed);
+        self.taken.swap(end, Ordering::Relaxed)..end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reads_of_all_workers_fit_into_one_message() {
+        let log = ReadLog::new(2);
+        log.start_recording();
+        (1..=10_000).for_each(|number| log.add(number, KeyHash(number as u64)));
+        let reads = log.take();
+        assert_eq!(reads.len(), RECENT_READS_MAX);
+        assert!(reads.iter().all(|hash| hash.0 as usize > 10_000 - RECENT_READS_MAX));
+        assert_eq!(log.take(), []);
     }
 }

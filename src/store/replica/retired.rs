@@ -6,6 +6,7 @@
 use crate::replica::fingerprints::Fingerprints;
 #[cfg(not(ringcached_loom))]
 use bytemuck::zeroed_slice_box;
+use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::{HashedKey, Version};
 use ringcached_sync::Published;
 use ringcached_sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -25,7 +26,7 @@ pub(crate) struct Retired {
     /// The greatest of them all. It is usually zero, so that reads need not look further.
     highest: AtomicU64,
     /// The removed items, by the same numbers.
-    removed: [AtomicU64; DropReason::ALL.len() + 1],
+    removed: CachePadded<[AtomicU64; DropReason::ALL.len() + 1]>,
 }
 
 /// Why a node has dropped items after an outage.
@@ -97,7 +98,7 @@ impl Retired {
             keys: Published::default(),
             hidden: Published::default(),
             highest: AtomicU64::new(0),
-            removed: Default::default(),
+            removed: CachePadded::default(),
         }
     }
 

@@ -1,9 +1,8 @@
 //! Records evicted items while a client watches them.
 
+use crossbeam_queue::ArrayQueue;
 use ringcached_protocol::item::{Expiry, Meta};
-use ringcached_sync::Locked;
-use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum evicted items that are kept for watchers. Watchers get them ten times a second, and
@@ -36,7 +35,7 @@ impl Evicted {
 #[derive(Debug, Default)]
 pub(crate) struct Evictions {
     recording: AtomicBool,
-    last: Mutex<VecDeque<Evicted>>,
+    last: OnceLock<ArrayQueue<Evicted>>,
 }
 
 impl Evictions {
@@ -47,18 +46,24 @@ impl Evictions {
 
     /// Records an evicted item. When the buffer is full, the oldest entry is dropped.
     pub(crate) fn keep(&self, evicted: Evicted) {
-        let mut last = self.last.locked();
-        if last.len() == EVICTIONS_KEPT_MAX {
-            last.pop_front();
+        if let Some(last) = self.last.get() {
+            last.force_push(evicted);
         }
-        last.push_back(evicted);
     }
 
-    pub(crate) fn set_recording(&self, wanted: bool) {
-        self.recording.store(wanted, Ordering::Relaxed);
+    /// Records evicted items from now on.
+    pub(crate) fn start_recording(&self) {
+        self.last.get_or_init(|| ArrayQueue::new(EVICTIONS_KEPT_MAX));
+        self.recording.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn take(&self) -> VecDeque<Evicted> {
-        std::mem::take(&mut *self.last.locked())
+    /// Records no further items.
+    pub(crate) fn stop_recording(&self) {
+        self.recording.store(false, Ordering::Relaxed);
+    }
+
+    /// Takes the items evicted since the last call, or the last of them if there were many.
+    pub(crate) fn take(&self) -> Vec<Evicted> {
+        std::iter::from_fn(|| self.last.get()?.pop()).take(EVICTIONS_KEPT_MAX).collect()
     }
 }

@@ -306,7 +306,7 @@ impl Stripe {
             fetched: meta.fetched,
         };
         drop(segment);
-        shared.count_moved();
+        shared.count_moved(self.number);
         let retention = self.log.retention();
         let namespace = retention.namespace_of(request.key.key, meta.flags);
         let group = retention.group_of(namespace, shared.digests.slot(request.key.hash));
@@ -508,7 +508,7 @@ impl Stripe {
         received: Option<&SharedValue>,
         now: Timestamp,
     ) -> Option<u32> {
-        let value = SharedValue::of(value, received, &shared.pool);
+        let value = SharedValue::of(value, received, shared.pool_of(self.number as usize));
         let has_room =
             self.reclaimer.make_room_for_large(&mut self.log, shared, value.memory(), now);
         has_room.then(|| self.log.keep_large_value(shared, value))

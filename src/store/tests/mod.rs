@@ -30,7 +30,15 @@ pub(crate) const SEED: u64 = 11;
 
 pub(crate) fn config(memory: u64) -> StoreConfig {
     let item_bytes_max = 1 << 20;
-    StoreConfig { memory, item_bytes_max, seed: SEED, slot_bits: 12, node: 1, evicts: true }
+    StoreConfig {
+        memory,
+        item_bytes_max,
+        seed: SEED,
+        slot_bits: 12,
+        node: 1,
+        evicts: true,
+        threads: 4,
+    }
 }
 
 /// A store and its clock, with shorthand methods that hash the key and copy the value out.

@@ -2,6 +2,7 @@
 //! never copies the value.
 
 use crate::values::pool::{Pool, memory_of};
+use crossbeam_utils::CachePadded;
 use ringcached_sync::Locked;
 use std::mem;
 use std::sync::{Arc, Mutex};
@@ -58,9 +59,40 @@ impl SharedValue {
     }
 }
 
-/// The large values of a store, by number.
+/// The large values of a store. The lowest bits of a value's number are those of its stripe.
+#[derive(Debug)]
+pub(crate) struct StripedValues(Box<[CachePadded<LargeValues>]>);
+
+impl StripedValues {
+    /// The number of stripes must be a power of two.
+    pub(crate) fn new(stripes: u32) -> Self {
+        Self((0..stripes).map(|_| CachePadded::default()).collect())
+    }
+
+    /// Stores a value and returns its number.
+    pub(crate) fn keep(&self, stripe: u32, value: SharedValue) -> u32 {
+        self.0[stripe as usize].keep(value) << self.0.len().ilog2() | stripe
+    }
+
+    pub(crate) fn value(&self, number: u32) -> Option<SharedValue> {
+        let (table, number) = self.locate(number);
+        table.value(number)
+    }
+
+    /// Removes a value. Its memory is freed once no connection sends it any more.
+    pub(crate) fn remove(&self, number: u32) -> Option<SharedValue> {
+        let (table, number) = self.locate(number);
+        table.remove(number)
+    }
+
+    fn locate(&self, number: u32) -> (&LargeValues, u32) {
+        (&self.0[number as usize & (self.0.len() - 1)], number >> self.0.len().ilog2())
+    }
+}
+
+/// The large values of one stripe, by number.
 #[derive(Debug, Default)]
-pub(crate) struct LargeValues(Mutex<NumberedValues>);
+struct LargeValues(Mutex<NumberedValues>);
 
 #[derive(Debug, Default)]
 struct NumberedValues {
@@ -69,8 +101,7 @@ struct NumberedValues {
 }
 
 impl LargeValues {
-    /// Stores a value and returns its number.
-    pub(crate) fn keep(&self, value: SharedValue) -> u32 {
+    fn keep(&self, value: SharedValue) -> u32 {
         let mut numbered = self.0.locked();
         if let Some(number) = numbered.free.pop() {
             numbered.values[number as usize] = Some(value);
@@ -80,13 +111,12 @@ impl LargeValues {
         (numbered.values.len() - 1) as u32
     }
 
-    pub(crate) fn value(&self, number: u32) -> Option<SharedValue> {
+    fn value(&self, number: u32) -> Option<SharedValue> {
         let numbered = self.0.locked();
         numbered.values.get(number as usize)?.clone()
     }
 
-    /// Removes a value. Its memory is freed once no connection sends it any more.
-    pub(crate) fn remove(&self, number: u32) -> Option<SharedValue> {
+    fn remove(&self, number: u32) -> Option<SharedValue> {
         let mut numbered = self.0.locked();
         let value = numbered.values.get_mut(number as usize)?.take()?;
         numbered.free.push(number);
@@ -99,7 +129,7 @@ mod tests {
     use super::*;
 
     fn large(bytes: Vec<u8>) -> SharedValue {
-        SharedValue::new(bytes, &Arc::default())
+        SharedValue::new(bytes, &Arc::new(Pool::new(1)))
     }
 
     #[test]

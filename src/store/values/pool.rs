@@ -4,12 +4,16 @@
 //! change. But mapping, touching and unmapping 100 KiB costs more than all other work on a value.
 //! So the pool keeps about as much free memory as the next values will need, and counts it as
 //! memory of the store. A block may also serve a value that is a little shorter than the last one.
+//!
+//! Each worker has its own list of free blocks. A small store can keep only one or two blocks, though,
+//! so the limit applies to all lists together, and a worker may take from another list that is not locked.
 
 use crate::log::record::INLINE_VALUE_BYTES_MAX;
+use crossbeam_utils::CachePadded;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Share of the store's memory that may be kept from freed large values for later ones: at most one
 /// part in this many. Eviction has to make up for it, so the share is small.
@@ -31,9 +35,17 @@ const WASTED_PART: usize = 16;
 /// Seconds after which unused blocks are freed.
 const IDLE_S: u32 = 5;
 
-#[derive(Debug, Default)]
+/// One worker's access to the free blocks. The alignment keeps its reference count apart from the others.
+#[derive(Clone, Debug)]
+#[repr(align(64))]
 pub(crate) struct Pool {
-    free: Mutex<Free>,
+    all: Arc<FreeLists>,
+    worker: usize,
+}
+
+#[derive(Debug, Default)]
+struct FreeLists {
+    lists: Box<[CachePadded<Mutex<Free>>]>,
     /// Bytes of the free blocks, and their limit.
     bytes: AtomicUsize,
     bytes_max: AtomicUsize,
@@ -49,6 +61,16 @@ struct Free {
 }
 
 impl Pool {
+    /// A pool with this many lists, as the first worker uses it. It keeps nothing until it has a limit.
+    pub(crate) fn new(workers: usize) -> Self {
+        let lists = (0..workers).map(|_| CachePadded::default()).collect();
+        Self { all: Arc::new(FreeLists { lists, ..FreeLists::default() }), worker: 0 }
+    }
+
+    pub(crate) fn for_worker(&self, worker: usize) -> Arc<Self> {
+        Arc::new(Self { all: Arc::clone(&self.all), worker })
+    }
+
     /// A buffer of exactly `bytes` bytes, with arbitrary contents: it may have held an earlier
     /// value. Sizes too small for a large value come from the heap.
     pub(crate) fn take(&self, bytes: usize) -> Vec<u8> {
@@ -62,13 +84,10 @@ impl Pool {
     }
 
     fn take_block(&self, capacity: usize) -> Option<Vec<u8>> {
-        let fitting = capacity..=capacity + capacity / WASTED_PART;
-        let mut free = self.free.locked();
-        // The most recently used block may still be in the processor's cache.
-        let at = free.blocks.iter().rposition(|block| fitting.contains(&block.capacity()))?;
-        let block = free.blocks.remove(at)?;
-        free.idle = free.idle.min(free.blocks.len());
-        self.bytes.fetch_sub(memory_of(block.capacity()), Ordering::Relaxed);
+        let own = self.own_list().take_fitting(capacity);
+        let block =
+            own.or_else(|| self.other_lists().find_map(|mut free| free.take_fitting(capacity)))?;
+        self.subtract(&block);
         Some(block)
     }
 
@@ -78,63 +97,82 @@ impl Pool {
         if capacity <= INLINE_VALUE_BYTES_MAX || rounded(capacity) != capacity {
             return;
         }
-        let mut free = self.free.locked();
-        free.blocks.push_back(block);
-        self.bytes.fetch_add(memory_of(capacity), Ordering::Relaxed);
-        let excess = self.take_excess(&mut free);
-        drop(free);
-        // Unmapping is slow, so it happens outside the lock.
-        drop(excess);
+        self.all.bytes.fetch_add(memory_of(capacity), Ordering::Relaxed);
+        // Room is made first, so that the blocks of an idle worker go before this one.
+        self.free_excess();
+        self.own_list().blocks.push_back(block);
+        self.free_excess();
     }
 
     /// Sets the pool's limit for a store with this many bytes of memory.
     pub(crate) fn limit(&self, store_bytes: u64) {
         let bytes_max = POOL_BYTES_MAX.min(store_bytes / POOL_SHARE);
-        self.bytes_max.store(bytes_max as usize, Ordering::Relaxed);
-        let excess = self.take_excess(&mut self.free.locked());
-        drop(excess);
+        self.all.bytes_max.store(bytes_max as usize, Ordering::Relaxed);
+        self.free_excess();
     }
 
-    /// Frees the blocks that were not needed for [`IDLE_S`] seconds. The crawler calls it
-    /// regularly.
+    /// Frees the blocks that were not needed for [`IDLE_S`] seconds. The crawler calls it regularly.
     pub(crate) fn free_idle(&self, now_s: u32) {
-        let mut free = self.free.locked();
-        if now_s.saturating_sub(free.checked_s) < IDLE_S {
-            return;
+        for list in &self.all.lists {
+            let idle = list.locked().take_idle(now_s);
+            for block in idle {
+                self.subtract(&block);
+            }
         }
-        let idle = free.idle;
-        let excess: Vec<_> = free.blocks.drain(..idle).collect();
-        free.idle = free.blocks.len();
-        free.checked_s = now_s;
-        self.subtract_bytes(&excess);
-        drop(free);
-        drop(excess);
     }
 
-    /// Bytes of the free blocks.
+    /// Bytes of the free blocks of all workers.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.all.bytes.load(Ordering::Relaxed)
     }
 
-    /// Takes out the oldest blocks until the pool is within its limit. The caller frees them.
-    fn take_excess(&self, free: &mut Free) -> Vec<Vec<u8>> {
-        let mut excess = Vec::new();
-        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
-        let mut bytes = self.bytes();
-        while bytes > bytes_max
-            && let Some(block) = free.blocks.pop_front()
-        {
-            bytes -= memory_of(block.capacity());
-            excess.push(block);
+    /// Frees old blocks until the pool is within its limit. Unmapping is slow, so it happens outside the locks.
+    fn free_excess(&self) {
+        while self.bytes() > self.all.bytes_max.load(Ordering::Relaxed) {
+            let own = self.own_list().take(0);
+            let oldest = own.or_else(|| self.other_lists().find_map(|mut free| free.take(0)));
+            let Some(block) = oldest else { return };
+            self.subtract(&block);
         }
-        self.subtract_bytes(&excess);
-        free.idle = free.idle.min(free.blocks.len());
-        excess
     }
 
-    fn subtract_bytes(&self, blocks: &[Vec<u8>]) {
-        let bytes = blocks.iter().map(|block| memory_of(block.capacity())).sum();
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+    fn own_list(&self) -> MutexGuard<'_, Free> {
+        self.all.lists[self.worker].locked()
+    }
+
+    /// The lists of the other workers, except for those that are in use.
+    fn other_lists(&self) -> impl Iterator<Item = MutexGuard<'_, Free>> {
+        let (before, after) = self.all.lists.split_at(self.worker);
+        after[1..].iter().chain(before).filter_map(|list| list.try_lock().ok())
+    }
+
+    fn subtract(&self, block: &Vec<u8>) {
+        self.all.bytes.fetch_sub(memory_of(block.capacity()), Ordering::Relaxed);
+    }
+}
+
+impl Free {
+    fn take_fitting(&mut self, capacity: usize) -> Option<Vec<u8>> {
+        let fitting = capacity..=capacity + capacity / WASTED_PART;
+        // The most recently used block may still be in the processor's cache.
+        self.take(self.blocks.iter().rposition(|block| fitting.contains(&block.capacity()))?)
+    }
+
+    fn take(&mut self, at: usize) -> Option<Vec<u8>> {
+        let block = self.blocks.remove(at)?;
+        self.idle = self.idle.min(self.blocks.len());
+        Some(block)
+    }
+
+    fn take_idle(&mut self, now_s: u32) -> Vec<Vec<u8>> {
+        if now_s.saturating_sub(self.checked_s) < IDLE_S {
+            return Vec::new();
+        }
+        let idle = self.blocks.drain(..self.idle).collect();
+        self.idle = self.blocks.len();
+        self.checked_s = now_s;
+        idle
     }
 }
 
@@ -153,7 +191,7 @@ mod tests {
     use super::*;
 
     fn pool() -> Pool {
-        let pool = Pool::default();
+        let pool = Pool::new(2);
         pool.limit(POOL_SHARE << 20);
         pool
     }
@@ -182,6 +220,17 @@ mod tests {
     }
 
     #[test]
+    fn an_idle_worker_keeps_neither_blocks_nor_room_from_another() {
+        let idle = pool();
+        let busy = idle.for_worker(1);
+        idle.put_back(idle.take(900_000));
+        busy.put_back(busy.take(500_000));
+        assert_eq!(busy.bytes(), memory_of(500_000));
+        idle.take(500_000);
+        assert_eq!(busy.bytes(), 0);
+    }
+
+    #[test]
     fn little_is_wasted() {
         for bytes in (INLINE_VALUE_BYTES_MAX + 1..2_000_000).step_by(999) {
             let capacity = pool().take(bytes).capacity();
@@ -206,7 +255,7 @@ mod tests {
         let at: Vec<_> = blocks.iter().map(Vec::as_ptr).collect();
         give_all(&pool, blocks);
         assert_eq!(pool.bytes(), 10 * 102_400, "a MiB at most");
-        let kept: Vec<_> = pool.free.locked().blocks.iter().map(Vec::as_ptr).collect();
+        let kept: Vec<_> = pool.own_list().blocks.iter().map(Vec::as_ptr).collect();
         assert_eq!(kept, at[10..]);
         pool.limit(POOL_SHARE * 300_000);
         assert_eq!(pool.bytes(), 2 * 102_400);

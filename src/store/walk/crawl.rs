@@ -28,7 +28,7 @@ impl Store {
     pub fn crawl(&self, now: Timestamp, records_max: u64) -> Crawled {
         self.flushes().flush_if_due(now);
         let mut crawler = self.crawler.locked();
-        self.shared.pool.free_idle(now.unix_s());
+        self.shared.pool_of(0).free_idle(now.unix_s());
         crawler.table = self.shared.index.rebuild_tables(crawler.table, TABLES_CHECKED);
         let mut step = Crawled { looked_at: self.evict_excess(now, records_max), finished: false };
         step.looked_at += self.trim_excess(now, records_max / 2);

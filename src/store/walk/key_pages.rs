@@ -1,6 +1,6 @@
 //! Lists the keys page by page, in an order that all nodes of a cluster share.
 
-use crate::log::record::{KeyRoom, Record};
+use crate::log::record::KeyRoom;
 use crate::state::Store;
 use ringcached_protocol::item::{Key, Timestamp};
 
@@ -23,8 +23,7 @@ impl Store {
         let (entries, next) = self.shared.index.page(from, PAGE_ITEMS);
         for (position, hash) in entries {
             let Some(guard) = self.shared.index.hold(hash) else { continue };
-            let Some(segment) = self.shared.arena.segment(guard.place().segment) else { continue };
-            let record = Record::at(&segment, guard.place().word);
+            let Some(record) = self.shared.record(&guard) else { continue };
             if !record.is_tombstone() && !self.shared.is_expired(record, now) {
                 visit(position, record.key(&mut KeyRoom::new()));
             }
