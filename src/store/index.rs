@@ -1,6 +1,7 @@
 //! The index: maps the hash of a key to the place of its item in a segment.
 
 use crate::log::arena::Place;
+use crate::stamps::CopyStamps;
 use dashmap::DashMap;
 use dashmap::mapref::one::{Ref, RefMut};
 use prefetch_index::prefetch_index;
@@ -36,6 +37,7 @@ pub const PREFETCH_MAX: usize = 32;
 pub(crate) struct Index {
     map: DashMap<IndexKey, [u8; 5], Scatter>,
     locations: Box<[TableLocation]>,
+    stamps: CopyStamps,
 }
 
 /// Where a shard's table was when a prefetch last saw it. If it has moved, a prefetch is wasted.
@@ -102,6 +104,7 @@ impl Index {
         let shards = (items / ITEMS_PER_SHARD).clamp(SHARDS_MIN, SHARDS_MAX).next_power_of_two();
         Self {
             map: DashMap::with_hasher_and_shard_amount(Scatter, shards as usize),
+            stamps: CopyStamps::new(),
             locations: (0..shards).map(|_| TableLocation::default()).collect(),
         }
     }
@@ -111,9 +114,16 @@ impl Index {
         self.map.get(&hash.into()).map(PlaceGuard)
     }
 
+    /// The stamps of copies. Changing an entry, or holding it alone, invalidates the copies of its record.
+    #[inline]
+    pub(crate) fn stamps(&self) -> &CopyStamps {
+        &self.stamps
+    }
+
     /// Blocks all readers of the shard that contains `hash`. Returns none if the hash has no entry.
     #[inline]
     pub(crate) fn hold_alone(&self, hash: KeyHash) -> Option<ExclusiveGuard<'_>> {
+        self.stamps.invalidate(hash);
         self.map.get_mut(&hash.into()).map(ExclusiveGuard)
     }
 
@@ -159,10 +169,12 @@ impl Index {
 
     /// Maps a hash to a place, and returns its previous place.
     pub(crate) fn put(&self, hash: KeyHash, place: Place) -> Option<Place> {
+        self.stamps.invalidate(hash);
         self.map.insert(hash.into(), place.to_bytes()).map(Place::from_bytes)
     }
 
     pub(crate) fn remove(&self, hash: KeyHash) {
+        self.stamps.invalidate(hash);
         self.map.remove(&hash.into());
     }
 

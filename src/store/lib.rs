@@ -1,9 +1,13 @@
 //! This node's storage: items in segments, their index, eviction, expiry and slot digests. It knows
 //! nothing of protocols, links or the ring: it is told what it needs to know about its slots.
 //!
-//! A read takes two locks, both shared with other readers: the lock of the index shard, under which
-//! the item cannot move, and the lock of the segment. A write first takes the lock of the key's
-//! stripe, so only one thread at a time changes a key. No lock is held across a blocking call.
+//! [`Store`] reads and writes items, and each thread that serves requests uses it through its own
+//! [`WorkerStore`]. Other jobs have a handle each: [`Store::flushes`] and [`Store::versions`], and for a node
+//! in a cluster [`Store::replica`], [`Store::retirement`] and [`Store::read_reports`].
+//!
+//! A read shares the lock of an index shard with other readers, and a worker's read of a hot item takes no
+//! lock at all. A write first takes the lock of the key's stripe, so only one thread at a time changes a
+//! key. No lock is held across a blocking call.
 
 mod config;
 mod eviction;
@@ -12,6 +16,7 @@ mod log;
 mod namespaces;
 mod replica;
 mod shared;
+mod stamps;
 mod state;
 mod stats;
 mod stripe;
@@ -20,6 +25,7 @@ mod tests;
 mod values;
 mod versions;
 mod walk;
+mod worker;
 
 pub use config::StoreConfig;
 pub use index::PREFETCH_MAX;
@@ -40,8 +46,11 @@ pub use versions::StoreVersions;
 pub use versions::flushes::StoreFlushes;
 pub use versions::prefix_floors::PREFIX_FLOORS_MAX;
 pub use walk::FullWalk;
+pub use worker::WorkerStore;
 
 use crate::eviction::reclaim::EvictionDebt;
+use crate::index::PlaceGuard;
+use crate::log::record::Record;
 use crate::namespaces::retention::Retention;
 use crate::shared::StoreShared;
 use crate::state::{StripeLock, lock};
@@ -84,10 +93,10 @@ pub enum ReadMode {
     Uncounted,
 }
 
-/// The result of a lookup.
-enum Lookup<R> {
-    Found(R),
-    Missing,
+/// Why a lookup has found no item.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LookupMiss {
+    Absent,
     /// The item has expired or was flushed, and should be removed.
     Expired,
 }
@@ -155,22 +164,54 @@ impl Store {
         visit: impl FnOnce(&StoredItem<'_>) -> R,
     ) -> Option<R> {
         self.flushes().flush_if_due(now);
-        let visit = |found: &StoredItem<'_>| {
-            let result = visit(found);
-            if mode != ReadMode::Uncounted {
-                self.shared.count_read(found.record, key.hash, now);
+        let entry = self.shared.index.hold(key.hash);
+        let record = match self.look_up(entry.as_ref(), key, now) {
+            Ok(record) => record,
+            Err(miss) => {
+                drop(entry);
+                self.handle_miss(miss, key, now, mode);
+                return None;
             }
-            result
         };
-        match self.lookup(key, now, visit) {
-            Lookup::Found(result) => return Some(result),
-            Lookup::Missing => {}
-            Lookup::Expired => self.clear_expired(key, now),
+        let result = visit(&self.shared.stored_item(record));
+        if mode != ReadMode::Uncounted {
+            self.shared.count_read(record, key.hash, now);
+        }
+        Some(result)
+    }
+
+    /// The item of a key, given the index entry of its hash.
+    #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
+    #[inline(always)]
+    fn look_up<'a>(
+        &'a self,
+        entry: Option<&'a PlaceGuard<'_>>,
+        key: HashedKey<'_>,
+        now: Timestamp,
+    ) -> Result<Record<'a>, LookupMiss> {
+        let entry = entry.ok_or(LookupMiss::Absent)?;
+        let record = self.shared.record(entry).ok_or(LookupMiss::Absent)?;
+        if !record.has_key(key.key) {
+            return Err(LookupMiss::Absent);
+        }
+        if self.shared.is_expired(record, now) {
+            return Err(LookupMiss::Expired);
+        }
+        if record.is_tombstone() {
+            return Err(LookupMiss::Absent);
+        }
+        Ok(record)
+    }
+
+    /// The caller must not hold the index entry any more.
+    #[inline]
+    fn handle_miss(&self, miss: LookupMiss, key: HashedKey<'_>, now: Timestamp, mode: ReadMode) {
+        if miss == LookupMiss::Expired {
+            self.clear_expired(key, now);
         }
         if mode == ReadMode::Counted {
             self.shared.count_miss(key.hash, now);
         }
-        None
     }
 
     /// Removes an item that a read has found expired.
@@ -178,27 +219,6 @@ impl Store {
     fn clear_expired(&self, key: HashedKey<'_>, now: Timestamp) {
         let request = StoreRequest { key, now, large_value: None, is_copy: false };
         self.stripe(key.hash).clear_expired(&self.shared, request);
-    }
-
-    #[inline]
-    fn lookup<R>(
-        &self,
-        key: HashedKey<'_>,
-        now: Timestamp,
-        visit: impl FnOnce(&StoredItem<'_>) -> R,
-    ) -> Lookup<R> {
-        let Some(guard) = self.shared.index.hold(key.hash) else { return Lookup::Missing };
-        let Some(record) = self.shared.record(&guard) else { return Lookup::Missing };
-        if !record.has_key(key.key) {
-            return Lookup::Missing;
-        }
-        if self.shared.is_expired(record, now) {
-            return Lookup::Expired;
-        }
-        if record.is_tombstone() {
-            return Lookup::Missing;
-        }
-        Lookup::Found(visit(&self.shared.stored_item(record)))
     }
 
     /// Loads the memory that requests for these keys will need into the processor's cache.

@@ -4,6 +4,7 @@ use crate::log::RecordLog;
 use crate::log::arena::Segment;
 use crate::namespaces::retention::Retention;
 use crate::shared::StoreShared;
+use crate::stamps::STRIPE_SHIFT;
 use crate::stripe::Stripe;
 use crossbeam_utils::CachePadded;
 use ringcached_ring::KeyHash;
@@ -82,8 +83,17 @@ impl Store {
     /// the slot nor the index shard.
     #[inline]
     pub(crate) fn stripe(&self, hash: KeyHash) -> MutexGuard<'_, Stripe> {
-        let number = hash.0 >> 8 & (self.stripes.len() as u64 - 1);
-        lock(&self.stripes[number as usize])
+        lock(self.stripe_lock(hash))
+    }
+
+    /// Locks the stripe of a key, unless that would mean waiting.
+    pub(crate) fn try_stripe(&self, hash: KeyHash) -> Option<MutexGuard<'_, Stripe>> {
+        self.stripe_lock(hash).0.try_lock().ok()
+    }
+
+    #[inline]
+    fn stripe_lock(&self, hash: KeyHash) -> &StripeLock {
+        &self.stripes[(hash.0 >> STRIPE_SHIFT) as usize & (self.stripes.len() - 1)]
     }
 
     /// Calls `run` with a segment and the log that it belongs to, under the lock of their stripe.

@@ -416,6 +416,11 @@ impl<'a> Record<'a> {
         (new ^ old) & !USES != 0
     }
 
+    /// Whether further reads in this second leave the record as it is.
+    pub(crate) fn is_fully_counted(&self, second: u32) -> bool {
+        self.word(1) == second << SECOND_SHIFT | FETCHED | USES_MAX
+    }
+
     /// Copies the record to other words, with a new use count.
     pub(crate) fn copy_to(&self, to: &[AtomicU32], uses: u32) {
         let copy = |(to, from): (&AtomicU32, &AtomicU32)| {

@@ -41,6 +41,7 @@ impl Store {
 
 impl<'a> StoreReplica<'a> {
     /// Merges an item or a delete that is known to be current, unless the local version is newer.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn merge(
         self,
         key: HashedKey<'_>,
@@ -52,6 +53,7 @@ impl<'a> StoreReplica<'a> {
 
     /// Merges an item or a delete from another node, unless this store has a newer version, or may
     /// have forgotten one that the sender did not know of.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn merge_from(
         self,
         key: HashedKey<'_>,
@@ -88,6 +90,7 @@ impl<'a> StoreReplica<'a> {
     }
 
     /// Removes the item with this hash as an eviction would, if it has this version. Returns whether it did.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn discard(self, hash: KeyHash, version: Version) -> bool {
         let mut stripe = self.store.stripe(hash);
         let has_version = |place: &Place| {

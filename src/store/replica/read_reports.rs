@@ -59,6 +59,7 @@ impl StoreReadReports<'_> {
 
     /// Counts reads that another owner has served. Without them this node would evict its copies of
     /// items that are read there. Returns the keys whose hot replicas it should fetch again.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn mark_recently_read(self, hashes: &[KeyHash], now: Timestamp) -> Vec<KeyHash> {
         let mut missing = Vec::new();
         let second = self.store.shared.second(now);

@@ -277,6 +277,7 @@ impl Stripe {
         let mut record = Record::at(&segment, word);
         let meta = present.old.meta;
         let entries = [meta.recache, recache].map(|recache| DigestEntry::of(meta.version, recache));
+        shared.index.stamps().invalidate(request.key.hash);
         if record.set_expiry(expiry) {
             segment.cover_expiry(expiry);
             record.set_recache(recache);

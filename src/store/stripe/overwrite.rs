@@ -29,11 +29,13 @@ pub(crate) fn overwrite(
     if new.is_large() || words > WORDS_MAX {
         return None;
     }
-    let segment = shared.arena.segment(place.segment)?.share();
-    let record = Record::at(&segment, place.word);
+    let locked = shared.arena.segment(place.segment)?;
+    let record = Record::at(&locked, place.word);
     if record.large_value().is_some() || words != record.words() {
         return None;
     }
+    let segment = locked.share();
+    drop(locked);
     let uses = (new.uses + 1).min(USES_MAX);
     // Under the shard's write lock no thread reads any of its records.
     let guard = shared.index.hold_alone(hash)?;

@@ -2,11 +2,12 @@
 //!
 //! Loom does not see the store's locks, so the two threads of a model must not need the same one.
 
-use crate::StoreConfig;
 use crate::log::record::Record;
 use crate::tests::{NOW, SEED, TestCache, config};
+use crate::worker::hot_items::HotItems;
+use crate::{FullWalk, StoreConfig};
 use loom::thread::{Builder, JoinHandle};
-use ringcached_protocol::item::{Key, Version};
+use ringcached_protocol::item::{HashedKey, Key, Version};
 use ringcached_ring::KeyHash;
 use std::sync::Arc;
 
@@ -45,6 +46,24 @@ fn a_hidden_item_does_not_reappear_while_it_is_retired() {
         });
         retirement.retire(0..2, version);
         retirement.set_hidden(Vec::new());
+        reader.join().unwrap();
+    });
+}
+
+#[test]
+fn a_copy_of_a_retired_item_does_not_outlast_the_purge() {
+    model(|cache, version| {
+        let key = HashedKey::new(SEED, Key::new(b"key").unwrap());
+        let hot = HotItems::new(0);
+        (0..3).for_each(|_| assert!(cache.get(b"key").is_some()));
+        (0..1000).for_each(|_| hot.count_hit(&cache.store, key.hash, NOW));
+        assert!(hot.get(&cache.store.shared, key, NOW).is_some());
+        let retirement = cache.store.retirement();
+        retirement.retire(0..2, version);
+        let for_reader = Arc::clone(&cache);
+        let reader = spawn(move || assert!(hot.get(&for_reader.store.shared, key, NOW).is_none()));
+        assert_eq!(retirement.purge(&mut FullWalk::default()).items, 1);
+        retirement.end_retirement();
         reader.join().unwrap();
     });
 }

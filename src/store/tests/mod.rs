@@ -15,6 +15,7 @@ mod purge;
 mod replication;
 mod stress;
 mod threads;
+mod workers;
 
 use crate::{Store, StoreConfig, WalkPosition};
 use rand::{Rng, SeedableRng};

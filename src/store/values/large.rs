@@ -4,13 +4,35 @@
 use crate::values::pool::{Pool, memory_of};
 use crossbeam_utils::CachePadded;
 use ringcached_sync::Locked;
+use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 /// The bytes of a large value. Clones share one allocation, which returns to the store's pool after
 /// the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct SharedValue(Arc<PooledBytes>);
+pub struct SharedValue(Arc<ValueOwner>);
+
+#[derive(Debug)]
+enum ValueOwner {
+    Original(PooledBytes),
+    Alias {
+        value: SharedValue,
+        /// Keeps two reference counts out of one cache line. An aligned allocation would be much slower.
+        _padding: [u8; 48],
+    },
+}
+
+/// Gives one worker a hot value under a reference count that no other worker changes. It does not keep the
+/// value's memory once the item is gone.
+#[derive(Debug)]
+pub(crate) struct ValueAlias(Weak<ValueOwner>);
+
+impl ValueAlias {
+    pub(crate) fn value(&self) -> Option<SharedValue> {
+        self.0.upgrade().map(SharedValue)
+    }
+}
 
 #[derive(Debug)]
 struct PooledBytes {
@@ -27,7 +49,7 @@ impl Drop for PooledBytes {
 
 impl AsRef<[u8]> for SharedValue {
     fn as_ref(&self) -> &[u8] {
-        &self.0.bytes
+        self.bytes()
     }
 }
 
@@ -37,7 +59,7 @@ impl SharedValue {
         if bytes.capacity() - bytes.len() > bytes.len() / 8 {
             bytes.shrink_to_fit();
         }
-        Self(Arc::new(PooledBytes { bytes, pool: Arc::clone(pool) }))
+        Self(Arc::new(ValueOwner::Original(PooledBytes { bytes, pool: Arc::clone(pool) })))
     }
 
     /// Clones `shared` if `bytes` are its contents. Otherwise copies `bytes` into memory of the
@@ -55,7 +77,14 @@ impl SharedValue {
 
     /// Bytes of memory that the value takes, in whole pages.
     pub(crate) fn memory(&self) -> usize {
-        memory_of(self.0.bytes.capacity())
+        memory_of(self.bytes().capacity())
+    }
+
+    fn bytes(&self) -> &Vec<u8> {
+        match &*self.0 {
+            ValueOwner::Original(original) => &original.bytes,
+            ValueOwner::Alias { value, .. } => value.bytes(),
+        }
     }
 }
 
@@ -85,6 +114,11 @@ impl StripedValues {
         table.remove(number)
     }
 
+    pub(crate) fn alias(&self, number: u32, worker: usize) -> ValueAlias {
+        let (table, number) = self.locate(number);
+        ValueAlias(table.alias(number, worker).unwrap_or_default())
+    }
+
     fn locate(&self, number: u32) -> (&LargeValues, u32) {
         (&self.0[number as usize & (self.0.len() - 1)], number >> self.0.len().ilog2())
     }
@@ -98,6 +132,8 @@ struct LargeValues(Mutex<NumberedValues>);
 struct NumberedValues {
     values: Vec<Option<SharedValue>>,
     free: Vec<u32>,
+    /// By the number of the value, and then by worker.
+    aliases: BTreeMap<u32, BTreeMap<usize, Arc<ValueOwner>>>,
 }
 
 impl LargeValues {
@@ -120,7 +156,17 @@ impl LargeValues {
         let mut numbered = self.0.locked();
         let value = numbered.values.get_mut(number as usize)?.take()?;
         numbered.free.push(number);
+        numbered.aliases.remove(&number);
         Some(value)
+    }
+
+    fn alias(&self, number: u32, worker: usize) -> Option<Weak<ValueOwner>> {
+        let mut numbered = self.0.locked();
+        let value = numbered.values.get(number as usize)?.clone()?;
+        let alias = numbered.aliases.entry(number).or_default().entry(worker);
+        Some(Arc::downgrade(
+            alias.or_insert_with(|| Arc::new(ValueOwner::Alias { value, _padding: [0; 48] })),
+        ))
     }
 }
 

@@ -24,6 +24,7 @@ impl StoreFlushes<'_> {
     /// still scheduled.
     ///
     /// Returns the greatest flushed version if the flush runs at once.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn flush(self, at: Timestamp, now: Timestamp) -> Option<Version> {
         if at > now {
             self.store.flush_at_ms.store(at.unix_ms(), Ordering::Release);
@@ -43,6 +44,7 @@ impl StoreFlushes<'_> {
 
     /// The greatest flushed version. It includes flushes by other nodes.
     #[inline]
+    #[must_use]
     pub fn flush_floor(self, now: Timestamp) -> Version {
         self.flush_if_due(now);
         self.store.shared.floor()
@@ -68,6 +70,7 @@ impl StoreFlushes<'_> {
 
     /// Whether a flush has covered this version of a key, which was current less than a minute ago.
     #[inline]
+    #[must_use]
     pub fn is_flushed(self, key: Key<'_>, version: Version, now: Timestamp) -> bool {
         self.flush_if_due(now);
         version <= self.store.shared.floor()
@@ -87,6 +90,7 @@ impl StoreFlushes<'_> {
 
     /// Flushes all present items whose keys begin with one of the prefixes, and all other copies up
     /// to version `least`. Returns the floor that this takes.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn flush_prefixes(self, prefixes: &[&[u8]], least: Version) -> Version {
         self.with_writes_held(|last| {
             let floor = least.max(last);

@@ -24,6 +24,7 @@ impl Store {
 
 impl StoreVersions<'_> {
     /// The version of a key's item or tombstone, or the flush floor if that is greater.
+    #[must_use]
     pub fn version(self, key: HashedKey<'_>, now: Timestamp) -> Version {
         // A due flush locks every stripe, so it has to run before this one is locked.
         self.store.flushes().flush_if_due(now);
@@ -64,6 +65,7 @@ impl StoreVersions<'_> {
     }
 
     /// Returns a version of about this time. Each write of this store with a lower one is visible already.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn fence(self, now: Timestamp) -> Version {
         let version = Version::start_of(self.version_time(now));
         self.advance_clocks(version);
@@ -71,6 +73,7 @@ impl StoreVersions<'_> {
     }
 
     /// A version that no present item exceeds, and that all later writes do.
+    #[must_use]
     pub fn present_fence(self) -> Version {
         let last = self.last_version();
         self.advance_clocks(last);

@@ -1,0 +1,145 @@
+//! A worker's private copies of the items that it reads most.
+//!
+//! Even a shared lock is a write to its cache line, so workers that read one key would take turns. A read
+//! of a copy only loads a [stamp](crate::stamps), which changes before the item does.
+//!
+//! An item is copied only when further reads in this second would leave its record as it is, and the copy
+//! lasts until that second ends. So eviction and access times are the same as without copies.
+
+use crate::log::record::{Record, USES_MAX};
+use crate::shared::StoreShared;
+use crate::state::Store;
+use crate::values::large::{SharedValue, ValueAlias};
+use ringcached_protocol::item::{HashedKey, Timestamp};
+use ringcached_ring::KeyHash;
+use std::cell::{Cell, Ref, RefCell};
+use std::sync::atomic::AtomicU32;
+
+/// A key that is not among this many of the hottest is read too seldom for workers to collide.
+const PLACES: usize = 64;
+
+/// Words of the longest record that is copied, so a worker's copies take at most 512 KiB. Beside a read of
+/// a longer one, the lock hardly counts. Large values are not part of their records.
+const WORDS_MAX: usize = 2 << 10;
+
+/// One hit in this many is a sample. It is prime, so that samples don't fall in step with a client's loop.
+const HITS_PER_SAMPLE: u32 = 127;
+
+/// The copies of one worker. A key has one place, and takes it over with two samples in a row.
+#[derive(Debug)]
+pub(crate) struct HotItems {
+    worker: usize,
+    hits_until_sample: Cell<u32>,
+    /// The hash of the copy in each place, or zero. Reads of other keys look no further.
+    hashes: [Cell<u64>; PLACES],
+    places: Box<[HotPlace; PLACES]>,
+}
+
+#[derive(Debug, Default)]
+struct HotPlace {
+    last_sample: Cell<u64>,
+    copy: RefCell<RecordCopy>,
+}
+
+#[derive(Debug, Default)]
+struct RecordCopy {
+    words: Vec<AtomicU32>,
+    large_value: Option<ValueAlias>,
+    stamp: u64,
+    unix_s: u32,
+}
+
+impl HotItems {
+    pub(crate) fn new(worker: usize) -> Self {
+        Self {
+            worker,
+            hits_until_sample: Cell::new(HITS_PER_SAMPLE),
+            hashes: [const { Cell::new(0) }; PLACES],
+            places: Box::new(std::array::from_fn(|_| HotPlace::default())),
+        }
+    }
+
+    #[inline]
+    pub(super) fn may_have(&self, hash: KeyHash) -> bool {
+        self.hashes[place_of(hash)].get() == hash.0
+    }
+
+    /// The record and the large value of a key's item, if there is a current copy.
+    #[inline(never)]
+    pub(crate) fn get(
+        &self,
+        shared: &StoreShared,
+        key: HashedKey<'_>,
+        now: Timestamp,
+    ) -> Option<(Ref<'_, [AtomicU32]>, Option<SharedValue>)> {
+        let copy = self.places[place_of(key.hash)].copy.borrow();
+        if copy.words.is_empty() {
+            return None;
+        }
+        let record = Record::of(&copy.words);
+        // The stamp comes last, because the store forgets that an item was retired once it has removed it.
+        let is_current = copy.unix_s == now.unix_s()
+            && record.has_key(key.key)
+            && !shared.is_expired(record, now)
+            && shared.index.stamps().is_current(key.hash, copy.stamp);
+        if !is_current {
+            self.hashes[place_of(key.hash)].set(0);
+            return None;
+        }
+        let large_value = match &copy.large_value {
+            Some(alias) => Some(alias.value()?),
+            None => None,
+        };
+        Some((Ref::map(copy, |copy| copy.words.as_slice()), large_value))
+    }
+
+    /// Counts a hit, and copies the item if it turns out to be hot. The caller must hold no index entry.
+    #[inline]
+    pub(crate) fn count_hit(&self, store: &Store, hash: KeyHash, now: Timestamp) {
+        let left = self.hits_until_sample.get() - 1;
+        self.hits_until_sample.set(left);
+        if left == 0 {
+            self.sample(store, hash, now);
+        }
+    }
+
+    #[cold]
+    fn sample(&self, store: &Store, hash: KeyHash, now: Timestamp) {
+        self.hits_until_sample.set(HITS_PER_SAMPLE);
+        if self.places[place_of(hash)].last_sample.replace(hash.0) == hash.0 && !self.may_have(hash)
+        {
+            self.try_to_copy(store, hash, now);
+        }
+    }
+
+    fn try_to_copy(&self, store: &Store, hash: KeyHash, now: Timestamp) {
+        let shared = &store.shared;
+        // A read never waits for a stripe. A later sample will try again.
+        let Some(_stripe) = store.try_stripe(hash) else { return };
+        let Ok(mut copy) = self.places[place_of(hash)].copy.try_borrow_mut() else { return };
+        let Some(entry) = shared.index.hold(hash) else { return };
+        let Some(record) = shared.record(&entry) else { return };
+        if record.is_tombstone()
+            || record.words() > WORDS_MAX
+            || !record.is_fully_counted(shared.second(now))
+        {
+            return;
+        }
+        let words: Vec<_> = (0..record.words()).map(|_| AtomicU32::new(0)).collect();
+        record.copy_to(&words, USES_MAX);
+        *copy = RecordCopy {
+            words,
+            large_value: record
+                .large_value()
+                .map(|number| shared.large_values.alias(number, self.worker)),
+            stamp: shared.index.stamps().watch(hash),
+            unix_s: now.unix_s(),
+        };
+        self.hashes[place_of(hash)].set(hash.0);
+    }
+}
+
+#[inline]
+fn place_of(hash: KeyHash) -> usize {
+    hash.0 as usize % PLACES
+}

@@ -1,0 +1,136 @@
+//! One thread's access to a store. It keeps apart what all threads would otherwise write to.
+
+pub(crate) mod hot_items;
+
+use crate::ReadMode;
+use crate::index::PREFETCH_MAX;
+use crate::log::record::Record;
+use crate::state::Store;
+use crate::values::found::StoredItem;
+use crate::values::large::SharedValue;
+use crate::values::pool::Pool;
+use crate::worker::hot_items::HotItems;
+use ringcached_protocol::item::{HashedKey, Timestamp};
+use ringcached_ring::KeyHash;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// A [`Store`] as one thread uses it, with its own log of reads, buffers for large values and copies of
+/// the hottest items. Its methods have the same results as those of the store, which it dereferences to.
+#[derive(Debug)]
+pub struct WorkerStore {
+    store: Arc<Store>,
+    worker: usize,
+    hot: HotItems,
+}
+
+impl WorkerStore {
+    /// Creates the access for one thread. Those with a number of [`threads`](crate::StoreConfig::threads) or
+    /// more share the log and the buffers of another.
+    #[must_use]
+    pub fn new(store: &Arc<Store>, worker: usize) -> Self {
+        Self { store: Arc::clone(store), worker, hot: HotItems::new(worker) }
+    }
+
+    /// See [`Store::get`].
+    #[inline]
+    pub fn get<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.read(key, now, ReadMode::Counted, visit)
+    }
+
+    /// See [`Store::peek`].
+    #[inline]
+    pub fn peek<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        self.read(key, now, ReadMode::Uncounted, visit)
+    }
+
+    /// See [`Store::read`].
+    #[inline]
+    pub fn read<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        mode: ReadMode,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Option<R> {
+        let store = &*self.store;
+        store.flushes().flush_if_due(now);
+        let shared = &store.shared;
+        // Both ways lead to a single call of `visit`, so that it is inlined.
+        let mut copy = None;
+        let mut entry = None;
+        let item = if self.hot.may_have(key.hash)
+            && let Some((words, large_value)) = self.hot.get(shared, key, now)
+        {
+            let words: &[_] = copy.insert(words);
+            StoredItem { epoch_s: shared.epoch_s, record: Record::of(words), large_value }
+        } else {
+            entry = shared.index.hold(key.hash);
+            match store.look_up(entry.as_ref(), key, now) {
+                Ok(record) => shared.stored_item(record),
+                Err(miss) => {
+                    drop(entry);
+                    store.handle_miss(miss, key, now, mode);
+                    return None;
+                }
+            }
+        };
+        let result = visit(&item);
+        if mode != ReadMode::Uncounted && item.record.count_read(shared.second(now)) {
+            shared.recent_reads.add(self.worker, key.hash);
+        }
+        drop(item);
+        drop((copy, entry));
+        self.hot.count_hit(store, key.hash, now);
+        Some(result)
+    }
+
+    /// See [`Store::prefetch`].
+    pub fn prefetch(&self, hashes: &[KeyHash]) {
+        let shared = &self.store.shared;
+        for hashes in hashes.chunks(PREFETCH_MAX).filter(|hashes| hashes.len() > 1) {
+            let cold = hashes.iter().copied().filter(|&hash| !self.hot.may_have(hash));
+            shared.index.prefetch(cold, |place| shared.arena.prefetch(place));
+        }
+    }
+
+    /// See [`Store::value_buffer`].
+    #[must_use]
+    pub fn value_buffer(&self, bytes: usize) -> Vec<u8> {
+        self.pool().take(bytes)
+    }
+
+    /// See [`Store::share`].
+    #[must_use]
+    pub fn share(&self, bytes: Vec<u8>) -> SharedValue {
+        SharedValue::new(bytes, self.pool())
+    }
+
+    /// See [`Store::recycle_buffer`].
+    pub fn recycle_buffer(&self, bytes: Vec<u8>) {
+        self.pool().put_back(bytes);
+    }
+
+    fn pool(&self) -> &Arc<Pool> {
+        self.store.shared.pool_of(self.worker)
+    }
+}
+
+impl Deref for WorkerStore {
+    type Target = Store;
+
+    #[inline]
+    fn deref(&self) -> &Store {
+        &self.store
+    }
+}
