@@ -144,7 +144,7 @@ impl<'a> StoreReplica<'a> {
     }
 
     /// Learns that all nodes with a copy of these slots have failed. For ten minutes, a miss in one
-    /// of them counts as [`MissCounts::lost`] unless another reason is known.
+    /// of them counts as [lost](crate::MissCounts::lost) unless another reason is known.
     pub fn mark_slots_lost(self, slots: impl Iterator<Item = u32>, now: Timestamp) {
         self.store.shared.misses.mark_slots_lost(slots, self.slots(), now);
     }

@@ -63,8 +63,8 @@ impl Tenants {
     }
 
     fn count(&self, prefix: &str, numbers: Range<u64>) -> u64 {
-        let is_there = |&it: &u64| {
-            self.cache.store.peek(hashed(&key(prefix, it)), self.cache.now, |_| ()).is_some()
+        let is_there = |&number: &u64| {
+            self.cache.store.peek(hashed(&key(prefix, number)), self.cache.now, |_| ()).is_some()
         };
         numbers.filter(is_there).count() as u64
     }

@@ -112,7 +112,7 @@ impl StoreFlushes<'_> {
         }
     }
 
-    /// Whether a flush of this prefix stays within [`PREFIX_FLOORS_MAX`]. Ask before a client may
+    /// Whether a flush of this prefix stays within [`crate::PREFIX_FLOORS_MAX`]. Ask before a client may
     /// flush a prefix of its choice. The store refuses nothing, because other nodes rely on it.
     #[must_use]
     pub fn has_room_to_flush(self, prefix: &[u8]) -> bool {
