@@ -5,8 +5,9 @@
 //! The size of a value is unknown at first, so a call gets a share of whatever is spare. A
 //! postponed reply says how much it needs, and the caller queues for exactly that.
 
-use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Reserved};
+use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Credit, Reserved};
 use ringcached_links::Link;
+use std::cell::OnceCell;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -37,6 +38,8 @@ pub fn room_on_link(link: &Link, held_bytes: usize, item_bytes_max: usize) -> us
 #[derive(Debug)]
 pub struct ReplyMemory {
     budget: Arc<Budget>,
+    /// Opened at the first use, so that threads without clients take no share of the budget.
+    credit: OnceCell<Credit>,
     /// Held by the batch that is next to get memory. Without it, a batch that has just released
     /// memory would take it again before those that wait.
     queue: Mutex<()>,
@@ -44,7 +47,11 @@ pub struct ReplyMemory {
 
 impl ReplyMemory {
     pub(crate) fn new(budget: &Arc<Budget>) -> Self {
-        Self { budget: Arc::clone(budget), queue: Mutex::default() }
+        Self { budget: Arc::clone(budget), credit: OnceCell::new(), queue: Mutex::default() }
+    }
+
+    fn credit(&self) -> &Credit {
+        self.credit.get_or_init(|| Credit::new(&self.budget))
     }
 
     /// The bytes of values that a call may bring back, and any memory that was reserved for them just
@@ -63,8 +70,8 @@ impl ReplyMemory {
     /// Reserves a share of the spare memory for values of unknown size. That is at most
     /// `bytes_max`, and may be nothing. Half of the budget is never spare.
     fn reserve_share(&self, bytes_max: usize) -> Reserved {
-        let spare = self.budget.free().saturating_sub(self.budget.bytes() / 2);
-        self.budget.reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
+        let spare = self.credit().free().saturating_sub(self.budget.bytes() / 2);
+        self.credit().reserve_unchecked((spare / SPARE_PARTS).min(bytes_max))
     }
 
     /// Whether a value of this length would fit, if nothing else took memory.
@@ -81,11 +88,11 @@ impl ReplyMemory {
     /// workers time to release memory.
     pub async fn reserve(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
         if bytes < FREE_ROOM_BYTES {
-            return self.budget.reserve_unchecked(0);
+            return self.credit().reserve_unchecked(0);
         }
         let _turn = self.queue.lock().await;
         loop {
-            if let Some(reserved) = self.budget.reserve(bytes, self.bytes_for_requests()) {
+            if let Some(reserved) = self.credit().reserve(bytes, self.bytes_for_requests()) {
                 return reserved;
             }
             pause().await;

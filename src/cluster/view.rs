@@ -1,11 +1,12 @@
 //! How a node routes requests: the rings that it follows, and what each node can do.
 
-
+use super::fallback::FallbackOwners;
+use super::{
+    AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
+};
 use crate::placed_key::{OnRing, PlacedKey};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
-use super::{AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster};
-use super::fallback::FallbackOwners;
 
 /// What one node knows of the cluster. A view never changes; a new one replaces it.
 ///
@@ -486,11 +487,10 @@ impl ClusterView {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::{Cause, LivenessNotice, MemberEvent};
     use ringcached_ring::{Layout, Node};
     use std::time::Duration;
-    use super::*;
-
 
     fn ring(ids: std::ops::Range<u64>) -> Ring {
         let nodes: Vec<Node> = ids.map(|id| Node::new(NodeId(id))).collect();

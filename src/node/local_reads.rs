@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringcached_protocol::item::{Get, HashedKey, Key, RecacheState, RecacheTerms, reads_only};
 use ringcached_replication::{Authority, Namespaces, Primary, ReplicationParts, SharedView};
 use ringcached_store::{ReadMode, Store, StoredItem};
-use ringcached_telemetry::{Clock, Counted, RequestStats, Threads};
+use ringcached_telemetry::{Clock, Counted, RequestStats};
 use std::ops::ControlFlow;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
@@ -21,7 +21,6 @@ pub struct LocalReads {
     clock: Arc<Clock>,
     stats: Arc<RequestStats>,
     namespaces: Arc<Namespaces>,
-    threads: Threads,
 }
 
 impl LocalReads {
@@ -33,7 +32,6 @@ impl LocalReads {
             clock: Arc::clone(&parts.clock),
             stats: Arc::clone(&parts.telemetry.stats),
             namespaces: Arc::clone(&parts.namespaces),
-            threads: parts.threads,
         }
     }
 
@@ -70,15 +68,16 @@ impl LocalReads {
             return ControlFlow::Continue(());
         }
         let found = found.flatten();
-        let counters = &self.stats.local_reads;
+        let counters = self.stats.local_reads();
         let outcome = if found.is_some() { &counters.get_hits } else { &counters.get_misses };
-        counters.cmd_get.add_from_any_thread(1);
-        outcome.add_from_any_thread(1);
-        self.namespaces.count_local_read(key.bytes(), Counted::read(found.is_some()));
+        counters.cmd_get.add(1);
+        outcome.add(1);
+        self.namespaces.count_local_read(
+            key.bytes(),
+            if found.is_some() { Counted::Hit } else { Counted::Miss },
+        );
         if self.stats.key_sample.includes(key.hash) {
-            // The program's threads have no lists of their own, so keys are spread over all.
-            let sample =
-                self.stats.key_sample.of_worker((key.hash.0 >> 32) as usize % self.threads.count());
+            let sample = self.stats.key_sample.of_this_thread();
             sample.add_read(key, found.as_ref().map(Bytes::len), now);
         }
         ControlFlow::Break(found)

@@ -16,7 +16,6 @@ mod staging;
 #[cfg(test)]
 mod tests;
 
-
 use crossbeam_utils::CachePadded;
 use outbox::{ClusterProgress, RemoteOutbox};
 use ringcached_protocol::item::{Timestamp, Version};
@@ -28,8 +27,8 @@ use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, Save
 use staging::{OutboxStaging, STAGED_HIGH, STAGED_MAX};
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -216,7 +215,7 @@ impl Remotes {
 
     /// Moves staged entries into the outbox when they pile up, as they do while no sender is connected.
     /// Spawn it on the relay thread, or else the workers have to do that.
-    pub(crate) async fn keep_collecting(&self) {
+    pub async fn keep_collecting(&self) {
         loop {
             self.collection_due.notified().await;
             drop(self.state());
@@ -357,7 +356,7 @@ impl Remotes {
 
     /// Like [`Self::import_version`] for a server that answers lookups, but without a lock. It may lag
     /// by one tick, which only makes the store doubt more items.
-    pub(crate) fn lookup_version(&self, target: u64, now: Timestamp) -> Version {
+    pub fn lookup_version(&self, target: u64, now: Timestamp) -> Version {
         let progress = self.lookup_progress.load();
         let Some(&current_until) = progress.current_until.get(&target) else {
             return Version::ZERO;
@@ -400,7 +399,7 @@ impl Remotes {
 
 /// Reserved memory for values that were looked up. A semaphore would take a lock to give it back.
 #[derive(Debug)]
-pub(crate) struct LookupMemory<'a> {
+pub struct LookupMemory<'a> {
     used: &'a AtomicUsize,
     bytes: usize,
 }

@@ -3,9 +3,8 @@
 //! Every lookup goes to every server, so the lock of a connection would be one for the whole node.
 //! Workers therefore send their lookups to the relay thread, through a channel without a lock.
 
-
-use futures_util::{StreamExt, stream};
 use futures_util::future::{Either, join_all, select};
+use futures_util::{StreamExt, stream};
 use ringcached_client::internal::{RemoteItem, RemoteServer};
 use std::pin::pin;
 use std::sync::Arc;
@@ -115,13 +114,12 @@ fn agreed<'a>(mut items: impl Iterator<Item = &'a RemoteItem>) -> Option<RemoteI
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use futures_util::FutureExt;
     use ringcached_client::ClientBuilder;
-    use super::*;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
     use tokio::time::sleep;
-
 
     #[tokio::test]
     async fn only_the_relay_thread_uses_the_connection() {

@@ -8,7 +8,7 @@
 //! A node that stops hands its entries over to other nodes, its heirs. Without heirs, it keeps them in
 //! its warm file. Its last report says which it was, so nobody has to guess.
 
-
+use super::staging::OutboxStaging;
 use crate::backlog::{Backlog, Invalidation};
 use crate::config::{RemoteTarget, RemotesConfig};
 use crate::history::OutboxHistory;
@@ -17,12 +17,13 @@ use crate::peer_outbox::{PeerOutbox, flush_from};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
-use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, OutboxState, SavedOutbox, TargetProgress};
+use ringcached_wire::{
+    KeyChange, OutboxEntries, OutboxReport, OutboxState, SavedOutbox, TargetProgress,
+};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-use super::staging::OutboxStaging;
 
 /// A node that has not reported for this long has its entries delivered by its replicas. If it was only
 /// slow, some keys are invalidated twice.

@@ -1,6 +1,5 @@
 //! What this node knows of another node's outbox, and the part of it that it keeps as a standby.
 
-
 use crate::backlog::{Backlog, Invalidation};
 use ringcached_protocol::item::Timestamp;
 use ringcached_wire::{KeyChange, OutboxReport, OutboxState, TargetProgress};

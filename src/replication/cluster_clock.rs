@@ -20,7 +20,7 @@ impl ClusterClock {
 
     /// The current time by the clock of versions.
     pub fn now(&self) -> Timestamp {
-        self.store.version_time(self.clock.now())
+        self.store.versions().version_time(self.clock.now())
     }
 
     /// The same in milliseconds since 1970.
@@ -30,7 +30,7 @@ impl ClusterClock {
 
     /// Catches up with the time of another node.
     pub fn observe_time(&self, unix_ms: u64) {
-        self.store.observe_time(Timestamp::from_unix_ms(unix_ms), self.clock.now());
+        self.store.versions().observe_time(Timestamp::from_unix_ms(unix_ms), self.clock.now());
     }
 
     /// The clocks that other nodes are told.

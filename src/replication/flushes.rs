@@ -79,8 +79,9 @@ impl Flushes {
     ) -> Option<FlushOrder> {
         let store = &self.store;
         if keys.are_all() {
-            self.remotes.queue_flush(store.version_time(at), store.version_time(now));
-            return Some(self.of_all(store.flush(at, now)?));
+            self.remotes
+                .queue_flush(store.versions().version_time(at), store.versions().version_time(now));
+            return Some(self.of_all(store.flushes().flush(at, now)?));
         }
         // One that is due must not be replaced.
         self.run_due(now);
@@ -99,9 +100,9 @@ impl Flushes {
         if !keys.are_all() {
             return self.of_prefixes(keys, KeyChange::FlushFromRemote, now);
         }
-        let floor = self.store.next_floor(now);
-        self.store.raise_floor(floor);
-        self.remotes.queue_drop(self.store.version_time(now));
+        let floor = self.store.flushes().next_floor(now);
+        self.store.flushes().raise_floor(floor);
+        self.remotes.queue_drop(self.store.versions().version_time(now));
         self.of_all(floor)
     }
 
@@ -115,16 +116,18 @@ impl Flushes {
         let prefixes: Vec<&[u8]> = keys.iter().collect();
         let mut queued = None;
         for prefix in &prefixes {
-            queued = self.remotes.queue(prefix, change, store.version_time(now)).or(queued);
+            queued =
+                self.remotes.queue(prefix, change, store.versions().version_time(now)).or(queued);
         }
         self.journal.add_flush(&prefixes);
-        let floor = store.flush_prefixes(&prefixes, store.next_floor(now));
+        let floor = store.flushes().flush_prefixes(&prefixes, store.flushes().next_floor(now));
         FlushOrder { keys: keys.clone(), floor, queued }
     }
 
     /// The terms of a first round that begins now.
     pub fn proposal(&self, order: &FlushOrder) -> FlushProposal {
-        let deadline_ms = self.store.version_time(self.clock.now()).unix_ms() + PROPOSAL_MS;
+        let deadline_ms =
+            self.store.versions().version_time(self.clock.now()).unix_ms() + PROPOSAL_MS;
         FlushProposal { deadline_ms, queued: order.queued }
     }
 
@@ -171,7 +174,7 @@ impl Flushes {
         let mut sampled = 0;
         let mut covered = 0;
         for _ in 0..SAMPLED_SCANS {
-            let has_more = self.store.list(&mut walk, now, |_, key, item| {
+            let has_more = self.store.replica().list(&mut walk, now, |_, key, item| {
                 if !item.is_tombstone() {
                     sampled += 1;
                     covered += u64::from(keys.cover(key.bytes()));
@@ -200,7 +203,7 @@ impl Flushes {
         for (_, floor) in floors.extract_if(.., |(prefix, _)| prefix.is_empty()) {
             self.apply_floor(floor);
         }
-        self.store.raise_prefix_floors(&floors);
+        self.store.flushes().raise_prefix_floors(&floors);
         true
     }
 
@@ -211,7 +214,7 @@ impl Flushes {
         list: &[u8],
         proposal: FlushProposal,
     ) -> Option<Version> {
-        let time = self.store.version_time(self.clock.now());
+        let time = self.store.versions().version_time(self.clock.now());
         if time.unix_ms() > proposal.deadline_ms {
             self.apply(list);
             return None;
@@ -226,13 +229,13 @@ impl Flushes {
         }
         let least = floors.first().map_or(Version::ZERO, |&(_, floor)| floor);
         if prefixes.iter().any(|prefix| prefix.is_empty()) {
-            let floor = least.max(self.store.last_version());
+            let floor = least.max(self.store.versions().last_version());
             // The controller spreads it if the second round never comes.
             self.apply_floor(least);
-            self.store.raise_floor(floor);
+            self.store.flushes().raise_floor(floor);
             return Some(floor);
         }
-        Some(self.store.flush_prefixes(&prefixes, least))
+        Some(self.store.flushes().flush_prefixes(&prefixes, least))
     }
 
     /// Applies a flush of all items that another node announced, unless no valid clock can have made
@@ -240,7 +243,7 @@ impl Flushes {
     pub fn apply_floor(&self, floor: Version) {
         if floor.unix_ms() <= VERSION_UNIX_MS_MAX {
             self.mark_announced(floor);
-            self.store.raise_floor(floor);
+            self.store.flushes().raise_floor(floor);
         }
     }
 
@@ -292,7 +295,7 @@ fn encode(keys: &KeyPrefixes, floor: Version) -> Vec<u8> {
 /// The list of what [`Store::prefix_floors_since`] shows.
 pub fn encode_floors_since(store: &Store, flushes: u64) -> Vec<u8> {
     let mut list = Vec::new();
-    store.prefix_floors_since(flushes, &mut |prefix, floor| {
+    store.flushes().prefix_floors_since(flushes, &mut |prefix, floor| {
         PrefixFlush { prefix, floor }.append_to(&mut list);
     });
     list

@@ -3,13 +3,11 @@
 //! A namespace only decides what a node keeps, never which value is current. So the nodes need not
 //! switch at the same moment: each follows the list that its ring names, as soon as it has that.
 
-
-use crate::observe::per_thread::PerThread;
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceList, NamespaceTable};
 use ringcached_protocol::item::Version;
 use ringcached_store::Store;
 use ringcached_sync::{Locked, Published, Subscriber};
-use ringcached_telemetry::{Counted, NamespaceCounters, NamespaceTotals};
+use ringcached_telemetry::{Counted, NamespaceCounters, NamespaceTotals, PerThread};
 use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex};
 use tracing::info;
@@ -115,7 +113,7 @@ impl Namespaces {
             state.inherited[id.index()] = totals[id.index()];
         }
         if table.adds_copies_to(&before) {
-            state.copies_added_at = store.last_version();
+            state.copies_added_at = store.versions().last_version();
         }
         store.set_namespaces(&table);
         self.table.publish(table);

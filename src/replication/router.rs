@@ -2,11 +2,10 @@
 
 use crate::authority::{Authority, Primary};
 use crate::copies::readers::Readers;
-use crate::repair::slots::SlotSet;
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_protocol::item::{HashedKey, Key, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_sync::{Published, Subscriber};
+use ringcached_sync::{Published, SlotSet, Subscriber};
 use ringcached_telemetry::Clock;
 use ringcached_wire::Role;
 use std::cell::{Cell, RefCell};

@@ -62,9 +62,10 @@ pub fn store_and_view(nodes: &[NodeId]) -> (Store, SharedView) {
         slot_bits: layout.slot_bits,
         node: 1,
         evicts: true,
+        threads: 1,
     };
     let store = Store::new(&config, Timestamp::from_unix_ms(START_MS));
-    store.keep_tombstones();
+    store.replica().keep_tombstones();
     (store, SharedView::new(ClusterView::settled(&ring)))
 }
 

@@ -1,7 +1,6 @@
 //! Builds the parts of this crate, each complete and in the order of their needs.
 
 use crate::authority::Authority;
-use crate::authority::active_batches::ActiveBatches;
 use crate::authority::barrier::WorkInFlight;
 use crate::cluster_clock::ClusterClock;
 use crate::copies::Replicator;
@@ -23,6 +22,7 @@ use ringcached_namespace::NamespaceList;
 use ringcached_remotes::Remotes;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
+use ringcached_sync::ActiveBatches;
 use ringcached_telemetry::{Clock, TelemetryParts, Threads};
 use std::sync::Arc;
 
@@ -92,8 +92,8 @@ impl ReplicationParts {
         let ReplicationConfig { me, threads, write_ack, .. } = config;
         let store = Arc::new(store);
         let clock = Arc::new(clock);
-        let repairs = Arc::new(Repairs::new(store.slots()));
-        let journal = Arc::new(JournalQueue::new(store.slots()));
+        let repairs = Arc::new(Repairs::new(store.replica().slots()));
+        let journal = Arc::new(JournalQueue::new(store.replica().slots()));
         let readers = Arc::default();
         let holders = Arc::default();
         let replicator = Replicator::new(me, write_ack, &repairs, &journal, &readers, &holders);
@@ -109,7 +109,7 @@ impl ReplicationParts {
                 config.namespaces.clone(),
                 threads.count(),
             )),
-            authority: Arc::new(Authority::new(me, store.slots())),
+            authority: Arc::new(Authority::new(me, store.replica().slots())),
             work: WorkInFlight::new(&batches, &peers),
             trust: Arc::default(),
             memory: Arc::new(MemoryLimit::new(&config, &store, &mirrors, &holders)),

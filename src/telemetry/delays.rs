@@ -3,7 +3,6 @@
 //! A stall shows as a timer that fires late, whatever the cause: a CPU limit, swapping, a paused
 //! virtual machine or a stop signal.
 
-
 use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::Delay;
@@ -131,7 +130,6 @@ impl DelayPeriods {
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     fn at(ms: u64) -> Timestamp {
         Timestamp::from_unix_ms(100_000 + ms)

@@ -3,7 +3,6 @@
 //! A heartbeat comes from a timer of the thread's own event loop. So an idle thread beats, and so
 //! does a busy one, because its loop checks timers between tasks.
 
-
 use ringcached_protocol::item::Timestamp;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,7 +68,6 @@ impl Heartbeats {
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     #[test]
     fn a_thread_hangs_from_six_seconds_after_a_heartbeat_until_the_next() {

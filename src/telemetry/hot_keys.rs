@@ -7,7 +7,6 @@
 //!
 //! Rates cover the last five seconds. A key shows its true rate that soon, and is gone as quickly.
 
-
 use crate::prefix_loads::prefix_of;
 use ringcached_protocol::item::{Op, Timestamp, UriEncoded};
 use ringcached_report::{HotKey, KeyPrefix};
@@ -260,10 +259,9 @@ fn heaviest_by<'a>(
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use rand::{RngExt, SeedableRng};
     use rand_xoshiro::SplitMix64;
-    use super::*;
-
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 

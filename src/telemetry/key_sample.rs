@@ -1,6 +1,6 @@
 //! Collects the accesses to the keys that the forecast simulates, until a background thread takes them.
 
-
+use super::per_thread::PerThread;
 use ringcached_forecast::{AccessKind, KeyAccess, SampleRate};
 use ringcached_protocol::item::{HashedKey, Op, Outcome, Request, Response, StoreMode, Timestamp};
 use ringcached_ring::KeyHash;
@@ -9,7 +9,6 @@ use std::array;
 use std::mem;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use super::per_thread::PerThread;
 
 /// A list takes no more accesses once it has this many bytes. That is several times what a round
 /// brings, once the sample has adapted to the load.
@@ -60,7 +59,7 @@ impl KeySample {
     }
 
     /// The sample of a thread that is not a worker, in a program that embeds the node.
-    pub(crate) fn of_this_thread(&self) -> &WorkerSample {
+    pub fn of_this_thread(&self) -> &WorkerSample {
         self.other_threads.own()
     }
 
@@ -161,12 +160,11 @@ fn read(key: HashedKey<'_>, value_len: Option<usize>) -> KeyAccess<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use ringcached_protocol::item::Key;
     use std::sync::mpsc;
     use std::thread;
     use std::time::Duration;
-    use super::*;
-
 
     #[test]
     fn threads_of_an_embedding_program_do_not_wait_for_each_other() {

@@ -50,6 +50,7 @@ pub use latency::{
 };
 pub use log::{Log, LogFormat};
 pub use namespace_counters::{Counted, NamespaceCounters, NamespaceTotals};
+pub use per_thread::PerThread;
 pub use prefix_loads::PrefixLoads;
 pub use prefixes::{Counts, Prefixes};
 pub use recent::{CounterSample, RecentCounters};

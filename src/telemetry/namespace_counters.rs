@@ -1,9 +1,8 @@
 //! Counts the requests of this node's clients by namespace.
 
-
+use super::counters::Counter;
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId};
 use ringcached_store::NamespaceStats;
-use super::counters::Counter;
 
 /// How a request counts for its namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,17 +5,17 @@ use thread_local::ThreadLocal;
 
 /// One value for each thread. It outlives its thread, and a later thread takes it over.
 #[derive(Debug, Default)]
-pub(crate) struct PerThread<T: Send>(ThreadLocal<Box<CachePadded<T>>>);
+pub struct PerThread<T: Send>(ThreadLocal<Box<CachePadded<T>>>);
 
 impl<T: Default + Send + Sync> PerThread<T> {
     /// The value of the calling thread.
     #[inline]
-    pub(crate) fn own(&self) -> &T {
+    pub fn own(&self) -> &T {
         self.0.get_or_default()
     }
 
     /// The values of all threads.
-    pub(crate) fn all(&self) -> impl Iterator<Item = &T> {
+    pub fn all(&self) -> impl Iterator<Item = &T> {
         self.0.iter().map(|value| &***value)
     }
 }

@@ -4,6 +4,7 @@ use crate::counters::{Counters, Sums};
 use crate::hot_keys::HotKeys;
 use crate::key_sample::KeySample;
 use crate::latency::Latencies;
+use crate::per_thread::PerThread;
 use crate::prefixes::Prefixes;
 use crate::slow_log::SlowLog;
 use crate::wait_times::WaitTimes;
@@ -26,11 +27,10 @@ pub struct RequestStats {
     pub slow_log: SlowLog,
     /// How long requests wait for other nodes.
     pub wait_times: WaitTimes,
-    /// Counts the reads that this process answers without a connection.
-    pub local_reads: Counters,
     prefix_delimiter: u8,
     for_clients: Box<[Arc<Counters>]>,
     for_peers: Box<[Counters]>,
+    local_reads: PerThread<Counters>,
     /// The totals at the last reset.
     sums_at_reset: Mutex<[Sums; 2]>,
 }
@@ -41,10 +41,14 @@ impl RequestStats {
             latencies: (0..threads).map(|_| Latencies::default()).collect(),
             hot_keys: (0..threads).map(|_| HotKeys::default()).collect(),
             key_sample: KeySample::new(threads),
-            prefixes: Prefixes::new(config.prefix_delimiter, config.counts_prefixes),
+            prefixes: if config.counts_prefixes {
+                Prefixes::enabled(config.prefix_delimiter)
+            } else {
+                Prefixes::disabled(config.prefix_delimiter)
+            },
             slow_log: SlowLog::new(config.slow_request_ms, threads),
             wait_times: WaitTimes::default(),
-            local_reads: Counters::default(),
+            local_reads: PerThread::default(),
             prefix_delimiter: config.prefix_delimiter,
             for_clients: (0..threads).map(|_| Arc::default()).collect(),
             for_peers: (0..threads).map(|_| Counters::default()).collect(),
@@ -63,6 +67,11 @@ impl RequestStats {
         &self.for_peers[thread]
     }
 
+    /// The calling thread's counters for reads that this process answers without a connection.
+    pub fn local_reads(&self) -> &Counters {
+        self.local_reads.own()
+    }
+
     /// The byte that ends a key's prefix.
     pub fn prefix_delimiter(&self) -> u8 {
         self.prefix_delimiter
@@ -70,7 +79,7 @@ impl RequestStats {
 
     /// The sums of all requests since the start: for clients, and for other nodes.
     pub fn totals(&self) -> [Sums; 2] {
-        let for_clients = self.for_clients.iter().map(Arc::as_ref).chain([&self.local_reads]);
+        let for_clients = self.for_clients.iter().map(Arc::as_ref).chain(self.local_reads.all());
         [Sums::of(for_clients), Sums::of(&self.for_peers)]
     }
 

@@ -1,6 +1,5 @@
 //! The slow log: the latest requests of this node's clients that took long.
 
-
 use crossbeam_utils::CachePadded;
 use ringcached_report::SlowRequest;
 use ringcached_sync::Locked;
@@ -112,7 +111,6 @@ fn of_last_second(requests: &VecDeque<SlowRequest>, time_ms: u64) -> (usize, Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     fn request(time_ms: u64, ms: u64) -> SlowRequest {
         let total_s = Duration::from_millis(ms).as_secs_f64();

@@ -1,9 +1,8 @@
 //! A histogram of how long client requests wait for other nodes. Slot transfers slow down when
 //! these times grow.
 
-
 use crate::histogram::{BucketCounts, Histogram};
-use crate::observe::per_thread::PerThread;
+use crate::per_thread::PerThread;
 use ringcached_sync::Published;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -86,7 +85,6 @@ impl WaitTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     fn us(us: u64) -> Duration {
         Duration::from_micros(us)

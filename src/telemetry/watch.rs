@@ -1,7 +1,8 @@
 //! The log that clients can follow by `watch`. Each watcher has a bounded buffer: a slow one misses
 //! lines. Publishing a line takes no lock.
 
-
+use super::counters::Counter;
+use super::per_thread::PerThread;
 use crate::tracked_reads::TrackedReads;
 use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
@@ -9,11 +10,9 @@ use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
 use ringcached_sync::{Locked, Published};
 use std::fmt;
 use std::io::Write;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, mpsc};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, Ordering};
 use std::task::Waker;
-use super::counters::Counter;
-use super::per_thread::PerThread;
 
 /// Maximum connections that watch the log: memcached's limit.
 const WATCHERS_MAX: usize = 20;
@@ -281,11 +280,10 @@ impl fmt::Debug for Watcher {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use std::task::Wake;
     use std::thread;
     use std::time::Duration;
-    use super::*;
-
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_500);
 

@@ -203,6 +203,7 @@ impl Node {
             slot_bits: layout.slot_bits,
             node: info.node.0,
             evicts: settings.evict,
+            threads: settings.threads,
         };
         let ring = Ring::new(&layout, &[info.ring_node()]).expect("within the limits");
         let view = SharedView::new(ClusterView::settled(&ring));
@@ -213,7 +214,7 @@ impl Node {
             .with_wall_ms(move || wall_clock().unix_ms())
             .with_elapsed(move || now().since(START));
         let store = Store::new(&config, START);
-        store.keep_tombstones();
+        store.replica().keep_tombstones();
         let wiring = NodeParts::new(
             info.node,
             settings,

@@ -1,6 +1,5 @@
 //! Lookups in a ring of a hundred nodes.
 
-
 use crate::callgrind::{case, counted};
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::SplitMix64;

@@ -1,6 +1,5 @@
 //! Requests to a node that is in no cluster. The number in a case's name is the size of its batches.
 
-
 use crate::callgrind::{self, counted};
 use crate::workload::{PREFIXES, START, get, name, prefix, set, settings};
 use rand::{Rng, SeedableRng};
@@ -127,6 +126,7 @@ fn single_node(namespaces: usize) -> NodeParts {
         slot_bits: layout.slot_bits,
         node: 1,
         evicts: true,
+        threads: settings().threads,
     };
     let view = SharedView::new(ClusterView::settled(&ring));
     let mut settings = settings();

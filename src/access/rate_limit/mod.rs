@@ -3,15 +3,14 @@
 
 pub(crate) mod bucket;
 
-
 use bucket::{FillRate, FullAt};
 use ringcached_connections::ClientAddress;
 use ringcached_sync::{Locked, Published};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, OnceLock};
 use std::sync::atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 /// Maximum clients with a rate limit of their own, including clients that disconnected within the
@@ -234,11 +233,10 @@ fn nanos(since_start: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use std::net::{Ipv4Addr, SocketAddr};
     use std::sync::mpsc;
     use std::thread;
-    use super::*;
-
 
     fn rates(node: u32, client: u32) -> RateLimits {
         let [node, client] = [node, client].map(NonZeroU32::new);

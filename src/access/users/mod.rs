@@ -4,9 +4,8 @@ mod check_queue;
 pub(crate) mod password;
 pub(crate) mod rights;
 
-
-use check_queue::{CheckQueue, PasswordCheck};
 use crate::rate_limit::{Bucket, LimitedClient};
+use check_queue::{CheckQueue, PasswordCheck};
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ringcached_connections::ClientAddress;
@@ -14,8 +13,8 @@ use ringcached_sync::Published;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use subtle::{Choice, ConstantTimeEq};
 use tokio::sync::oneshot;

@@ -5,7 +5,7 @@ use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList, end_
 use super::journal::Journal;
 use super::log::EpochLog;
 use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
-use super::standing::{Founding, NodeStanding, PeerStanding, Peers, Waking};
+use super::standing::{Founding, NodeStanding, PeerStanding, Standings, Waking};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ pub struct Epochs {
     bridged: BTreeMap<EpochId, Bridge>,
     contacts: BTreeMap<NodeId, Contact>,
     founding: Option<Founding>,
-    peers: Peers,
+    peers: Standings,
     asleep_since: Option<Timestamp>,
     is_unheard: bool,
     sequence: u64,
@@ -124,7 +124,7 @@ impl Epochs {
             bridged: BTreeMap::new(),
             contacts: BTreeMap::new(),
             founding: None,
-            peers: Peers::new(),
+            peers: Standings::new(),
             asleep_since: None,
             is_unheard: false,
             sequence: 0,

@@ -10,7 +10,7 @@ pub struct NodeStanding {
     /// None until it takes part in one.
     pub founding: Option<Founding>,
     /// If it is a sleeper, the processes that may have gone on without it.
-    pub sleeper_peers: Option<Peers>,
+    pub sleeper_peers: Option<Standings>,
     /// If it is a sleeper, the sequence of its reports at which it fell asleep.
     pub slept_at: Option<u64>,
 }
@@ -28,7 +28,7 @@ pub struct PeerStanding {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Founding(pub u64);
 
-pub(super) type Peers = BTreeMap<RunId, PeerStanding>;
+pub(super) type Standings = BTreeMap<RunId, PeerStanding>;
 
 /// What a sleeper concludes from the answers of all live nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

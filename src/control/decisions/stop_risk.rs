@@ -2,9 +2,10 @@
 
 use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState, RingPhase, StopImpact};
-use ringcached_replication::{Repairs, SharedView, SlotSet};
+use ringcached_replication::{Repairs, SharedView};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
+use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -96,7 +96,7 @@ impl Symptoms {
             || silence(transfer..transfer + 1) >= HUNG_AFTER;
         self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
         if self.silent_checks >= WORKER_CHECKS {
-            self.heartbeats.note_stuck(Duration::from_millis(CALL_MS), now);
+            self.heartbeats.mark_stuck(Duration::from_millis(CALL_MS), now);
             return Some(Impairment::HungThread);
         }
         self.starvation.is_starved().then_some(Impairment::Starved)

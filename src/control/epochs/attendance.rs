@@ -8,8 +8,9 @@ use crate::reconciler::owned_slots::OwnedSlots;
 use ringcached_cluster::epochs::{Epochs, RETENTION, RunId};
 use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Barrier, SlotSet, WorkInFlight};
+use ringcached_replication::{Barrier, WorkInFlight};
 use ringcached_ring::NodeId;
+use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -20,11 +20,11 @@ use ringcached_cluster::epochs::{
 use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{
-    Authority, JournalQueue, MissedWrites, Readers, Repairs, SharedView, SlotSet, Trust,
-    WorkInFlight,
+    Authority, JournalQueue, MissedWrites, Readers, Repairs, SharedView, Trust, WorkInFlight,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
+use ringcached_sync::SlotSet;
 use ringcached_telemetry::Clock;
 use std::fmt;
 use std::mem;
@@ -95,9 +95,9 @@ impl EpochRecorder {
         if let Some(saved) = saved {
             epochs.restore(saved, now);
         }
-        parts.repairs.set_last_own_version(parts.store.last_version());
+        parts.repairs.set_last_own_version(parts.store.versions().last_version());
         if parts.journal.end_unattended() {
-            let unjournaled = SlotList::of_ascending(0..parts.store.slots());
+            let unjournaled = SlotList::of_ascending(0..parts.store.replica().slots());
             epochs.open(EpochTerms { unjournaled, ..EpochTerms::default() }, now);
             epochs.write_off();
         }
@@ -158,7 +158,7 @@ impl EpochRecorder {
 
     /// Call it when this node stops executing. It may be about to follow another ring.
     pub(crate) fn stop(&mut self) {
-        self.parts.repairs.set_last_own_version(self.parts.store.last_version());
+        self.parts.repairs.set_last_own_version(self.parts.store.versions().last_version());
         self.has_stopped = true;
         self.has_changed = true;
     }
@@ -354,11 +354,11 @@ impl EpochRecorder {
     }
 
     fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
-        if self.parts.store.last_version() == Version::ZERO {
+        if self.parts.store.versions().last_version() == Version::ZERO {
             self.epochs.close_unused();
         }
         let Some(terms) = terms else { return self.epochs.close() };
-        self.epochs.open(terms, self.parts.store.version_time(self.parts.clock.now()));
+        self.epochs.open(terms, self.parts.store.versions().version_time(self.parts.clock.now()));
         self.opened_at = now;
         self.journaling.start_over();
         self.journaling.enter(&mut self.epochs, now, out);

@@ -69,7 +69,7 @@ impl Failover {
         let Some(since) = self.held_back_since.take() else { return };
         // Another owner may have a last, unacknowledged write of the failed primary. It must not win
         // over the writes that this node is about to acknowledge.
-        self.store.advance_versions();
+        self.store.versions().advance_versions();
         self.authority.release_held_back();
         let waited = self.clock.elapsed().saturating_sub(since);
         self.failovers.count(waited);
@@ -137,14 +137,17 @@ mod tests {
         assert_eq!(failovers.counts().0, 0, "no node has failed");
         failover.peers_stopped_executing([OTHER]);
         let slots = parts.authority.held_back().len();
-        assert!(slots > 0 && slots < parts.store.slots(), "{slots} slots had the other primary");
+        assert!(
+            slots > 0 && slots < parts.store.replica().slots(),
+            "{slots} slots had the other primary"
+        );
         clock_ms.fetch_add(120, Ordering::Relaxed);
-        let last_version = parts.store.last_version();
+        let last_version = parts.store.versions().last_version();
         failover.release_slots();
         assert!(failover.is_idle());
         assert!(!failover.take_need_for_check(), "the only other copy is gone");
         assert_eq!(parts.authority.held_back().len(), 0);
         assert_eq!(failovers.counts(), (1, Duration::from_millis(120)));
-        assert!(parts.store.last_version().unix_ms() > last_version.unix_ms());
+        assert!(parts.store.versions().last_version().unix_ms() > last_version.unix_ms());
     }
 }

@@ -152,7 +152,7 @@ impl OwnState {
         self.info.sequence += 1;
         let mut info = NodeInfo { state: self.lifecycle.announced(), ..self.info.clone() };
         if matches!(info.state, NodeState::Synced | NodeState::Serving) {
-            info.serves_since = store.version_time(now).unix_ms();
+            info.serves_since = store.versions().version_time(now).unix_ms();
         }
         // An earlier announce of this info had a valid length, so this one has too.
         let bytes = ringcached_wire::encode_info(&info).unwrap_or_default();

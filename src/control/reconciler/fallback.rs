@@ -2,8 +2,8 @@
 //! returns or the slots get new owners.
 
 use ringcached_cluster::ClusterView;
-use ringcached_replication::SlotSet;
 use ringcached_ring::NodeId;
+use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
 
 /// The slots of which this node is the primary in place of their owners.

@@ -373,7 +373,7 @@ impl Reconciler {
 
     /// Tells the other nodes of the latest flush.
     pub(crate) fn announce_flush_floor(&mut self, now: Timestamp, out: &mut EffectQueue) {
-        let floor = self.store.flush_floor(now);
+        let floor = self.store.flushes().flush_floor(now);
         if !self.known.own_mut().gossip_flush_floor(floor, out) {
             return;
         }
@@ -392,9 +392,9 @@ impl Reconciler {
         let now = self.clock.now();
         let lost: Vec<u32> = self.router.view(|view| view.slots_without_live_owner().collect());
         if !lost.is_empty() {
-            let percent = (lost.len() * 100).div_ceil(self.store.slots() as usize);
+            let percent = (lost.len() * 100).div_ceil(self.store.replica().slots() as usize);
             out.push(ControlEffect::LogLostKeys(percent));
-            self.store.note_lost_slots(lost.into_iter(), now);
+            self.store.replica().mark_slots_lost(lost.into_iter(), now);
         }
     }
 

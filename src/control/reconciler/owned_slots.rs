@@ -2,8 +2,8 @@
 //! and finding them again would prolong the hand-over.
 
 use ringcached_cluster::{ClusterSettings, ClusterView, RingState};
-use ringcached_replication::SlotSet;
 use ringcached_ring::{Node, NodeId};
+use ringcached_sync::SlotSet;
 
 /// Remembers the answer to the last question.
 #[derive(Debug, Default)]

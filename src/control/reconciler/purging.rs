@@ -8,8 +8,9 @@ use ringcached_cluster::ClusterView;
 use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
-use ringcached_replication::{Mirrors, Repairs, SharedView, SlotSet, Trust};
+use ringcached_replication::{Mirrors, Repairs, SharedView, Trust};
 use ringcached_store::{DropReason, Store};
+use ringcached_sync::SlotSet;
 use ringcached_telemetry::{Clock, Watchers};
 use std::collections::BTreeMap;
 use std::mem;
@@ -64,7 +65,7 @@ impl Purging {
             trust: Arc::clone(trust),
             mirrors: Arc::clone(mirrors),
             watch: Arc::clone(watch),
-            kept: (0..store.slots()).collect(),
+            kept: (0..store.replica().slots()).collect(),
             borrowed: SlotSet::default(),
             returned: SlotSet::default(),
             owned: OwnedSlots::default(),
@@ -111,7 +112,9 @@ impl Purging {
         let mut gained = kept.without(&self.kept);
         if view.is_returning(me) && !self.view.load().is_returning(me) {
             // From now on, it passes on whatever it has.
-            gained = (0..self.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect();
+            gained = (0..self.store.replica().slots())
+                .filter(|&slot| !self.kept.contains(slot))
+                .collect();
         }
         if view.has_new_primaries() && self.view.load().has_new_primaries() {
             // The owners may have finished the ring change, and stopped sending their writes here.
@@ -125,8 +128,9 @@ impl Purging {
         self.returned = self.returned.without(&kept);
         let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
         if adopts_slots || !known.has_own_items() {
-            self.repairs
-                .set_incomplete_below(Version::start_of(self.store.version_time(self.clock.now())));
+            self.repairs.set_incomplete_below(Version::start_of(
+                self.store.versions().version_time(self.clock.now()),
+            ));
         }
         self.kept = kept;
         self.borrowed = borrowed;
@@ -135,14 +139,16 @@ impl Purging {
     pub(crate) fn advance(&mut self, out: &mut EffectQueue) {
         let purges = &self.repairs.purges;
         if self.purge.take_if(|_| purges.are_finished()).is_some() {
-            self.store.end_retirement();
+            self.store.retirement().end_retirement();
             // A worker may have stored a copy by the old view just after its slot was retired.
             self.may_have_strays = true;
             self.report_drops(out);
         }
         if mem::take(&mut self.may_have_strays) {
             self.retire_given_up(
-                &(0..self.store.slots()).filter(|&slot| !self.kept.contains(slot)).collect(),
+                &(0..self.store.replica().slots())
+                    .filter(|&slot| !self.kept.contains(slot))
+                    .collect(),
             );
             self.returned = SlotSet::default();
         }
@@ -150,7 +156,7 @@ impl Purging {
 
     fn report_drops(&mut self, out: &mut EffectQueue) {
         for (reason, reported) in DropReason::ALL.into_iter().zip(&mut self.reported) {
-            let total = self.store.dropped(reason);
+            let total = self.store.retirement().dropped(reason);
             let items = total - mem::replace(reported, total);
             if items > 0 {
                 self.repairs.drops.add(items, reason.explanation(), self.clock.now());
@@ -161,7 +167,7 @@ impl Purging {
 
     /// Returns whether any item may have been dropped.
     pub(crate) fn apply(&mut self, doubts: &[Doubt], known: &Knowledge) -> bool {
-        let fence = self.store.present_fence();
+        let fence = self.store.versions().present_fence();
         let was_hiding = !self.hidden.is_empty();
         let mut changed = Journal::default();
         let mut has_dropped = false;
@@ -179,7 +185,7 @@ impl Purging {
                     changed.prefixes.extend_from_slice(&journal.prefixes);
                     let slots = self.trust.contested_slots(*writer, *since);
                     if !slots.is_empty() && !journal.keys.is_empty() {
-                        self.store.retire_keys_in(slots, &journal.keys);
+                        self.store.retirement().retire_keys_in(slots, &journal.keys);
                         self.begin_purge(PurgeReason::Doubt);
                         has_dropped = true;
                     }
@@ -204,7 +210,7 @@ impl Purging {
             }
         }
         if !changed.is_empty() && fence > Version::ZERO {
-            self.store.retire_keys(&changed.keys, &changed.prefixes);
+            self.store.retirement().retire_keys(&changed.keys, &changed.prefixes);
             self.begin_purge(PurgeReason::Doubt);
             has_dropped = true;
         }
@@ -220,35 +226,37 @@ impl Purging {
         let mut by_slot = Vec::new();
         for (up_to, slots) in self.hidden.values() {
             for slot in slots.iter() {
-                by_slot.resize(self.store.slots() as usize, Version::ZERO);
+                by_slot.resize(self.store.replica().slots() as usize, Version::ZERO);
                 by_slot[slot as usize] = by_slot[slot as usize].max(*up_to);
             }
         }
         let count = by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count();
         self.repairs.purges.set_hidden_slots(count as u64);
-        self.store.set_hidden(by_slot);
+        self.store.retirement().set_hidden(by_slot);
     }
 
     /// Those of these slots, or of all, that have items.
     fn filled(&self, slots: Option<&SlotList>) -> SlotSet {
         match slots {
             Some(slots) => slots.iter().filter(|&slot| self.has_items(slot)).collect(),
-            None => (0..self.store.slots()).filter(|&slot| self.has_items(slot)).collect(),
+            None => {
+                (0..self.store.replica().slots()).filter(|&slot| self.has_items(slot)).collect()
+            }
         }
     }
 
     fn has_items(&self, slot: u32) -> bool {
-        self.store.digest(slot as usize).is_some_and(|digest| digest != 0)
+        self.store.replica().digest(slot as usize).is_some_and(|digest| digest != 0)
     }
 
     fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
         if !slots.is_empty() {
             if known.has_own_items() {
                 let borrowed = slots.iter().filter(|&slot| self.borrowed.contains(slot));
-                self.store.drop_slots(borrowed, up_to, DropReason::Fallback);
-                self.store.drop_slots(slots.iter(), up_to, DropReason::Unjournaled);
+                self.store.retirement().drop_slots(borrowed, up_to, DropReason::Fallback);
+                self.store.retirement().drop_slots(slots.iter(), up_to, DropReason::Unjournaled);
             } else {
-                self.store.retire(slots.iter(), up_to);
+                self.store.retirement().retire(slots.iter(), up_to);
             }
             self.begin_purge(PurgeReason::Doubt);
         }
@@ -258,10 +266,10 @@ impl Purging {
     fn retire_given_up(&mut self, slots: &SlotSet) {
         let filled: SlotSet = slots.iter().filter(|&slot| self.has_items(slot)).collect();
         if !filled.is_empty() {
-            let fence = self.store.present_fence();
+            let fence = self.store.versions().present_fence();
             let returned = filled.iter().filter(|&slot| self.returned.contains(slot));
-            self.store.drop_slots(returned, fence, DropReason::Fallback);
-            self.store.retire(filled.iter(), fence);
+            self.store.retirement().drop_slots(returned, fence, DropReason::Fallback);
+            self.store.retirement().retire(filled.iter(), fence);
             self.begin_purge(PurgeReason::SlotsGivenUp);
         }
     }

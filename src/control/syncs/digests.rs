@@ -92,7 +92,7 @@ impl DigestComparison {
     fn compare(&mut self, store: &Store, slots: &[u32], digests: &[u8]) {
         let digests = digests.as_chunks().0.iter().map(|digest| u64::from_le_bytes(*digest));
         for (&slot, theirs) in slots.iter().zip(digests) {
-            if store.digest(slot as usize) != Some(theirs) {
+            if store.replica().digest(slot as usize) != Some(theirs) {
                 self.scope.differing.insert(slot);
             }
         }

@@ -231,7 +231,7 @@ impl SlotSync {
     /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
     pub(crate) fn notify_synced(&mut self, now: Timestamp, out: &mut EffectQueue) {
         let router = &self.router;
-        let floor = self.store.flush_floor(now);
+        let floor = self.store.flushes().flush_floor(now);
         self.to_notify.retain(|&node, &mut (announced, ring)| {
             let is_reachable = self.peers.is_linked(node) && router.is_live(node);
             let is_due = is_reachable && self.repairs.stale.is_synced(node);

@@ -37,7 +37,7 @@ struct SpreadProgress {
 
 impl SpreadProgress {
     fn call(&mut self, store: &Store, node: NodeId, now: Timestamp, out: &mut EffectQueue) {
-        let count = store.prefix_flushes();
+        let count = store.flushes().prefix_flushes();
         let call = ControlCall::Flush(encode_floors_since(store, self.acknowledged));
         self.sent = Some((count, out.call(vec![node], call, now)));
         self.next_call_at = now.after_ms(PAUSE_MS);
@@ -57,7 +57,7 @@ impl FloorSpreader {
     /// Sends all floors as the first call on a new link. After a partition, they have to be there
     /// before the reads that this node forwards.
     pub(crate) fn start_over(&mut self, node: NodeId, out: &mut EffectQueue) {
-        if self.store.prefix_flushes() > 0 {
+        if self.store.flushes().prefix_flushes() > 0 {
             let mut progress = SpreadProgress::default();
             progress.call(&self.store, node, self.clock.now(), out);
             self.progress.insert(node, progress);
@@ -70,7 +70,7 @@ impl FloorSpreader {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        let count = self.store.prefix_flushes();
+        let count = self.store.flushes().prefix_flushes();
         if count == 0 {
             return;
         }

@@ -68,7 +68,7 @@ impl NamespaceWatch {
         let roles_from = (!table.is_fully_replicated()).then(|| view.fingerprint());
         if roles_from != self.roles_from {
             let slots = roles_from.map(|_| Primaries::of(view).replica_slots(me).collect());
-            self.store.set_replica_slots(slots.unwrap_or_default());
+            self.store.replica().set_replica_slots(slots.unwrap_or_default());
             self.roles_from = roles_from;
         }
         if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {

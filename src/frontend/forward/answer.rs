@@ -66,7 +66,7 @@ impl Answer {
             if let Some((facts, _)) = found.filter(|_| self.was_forwarded && requests.reads(number))
             {
                 let hash = requests.hash(number);
-                worker.mirrors().note_forwarded(hash, facts.cas, facts.value_len, worker.store());
+                worker.mirrors().record_forwarded(hash, facts.cas, facts.value_len, worker.store());
             }
             return;
         };

@@ -204,7 +204,7 @@ impl Dispatcher {
         let time_left_ms = (self.clock.deadline().since(now).as_millis() as u64).min(CALL_MS);
         let execute = Execute {
             call: 0,
-            deadline_ms: self.worker.store().version_time(now).unix_ms() + time_left_ms,
+            deadline_ms: self.worker.store().versions().version_time(now).unix_ms() + time_left_ms,
             role,
             clock_s: self.requests.parsed_at().unix_s(),
             room_bytes: room_bytes as u32,

@@ -28,8 +28,8 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
     if missing.is_empty() {
         return;
     }
-    let now = worker.store().version_time(worker.clock().now());
-    let since = sources.iter().map(|it| remotes.import_version(it.target(), now)).min();
+    let now = worker.store().versions().version_time(worker.clock().now());
+    let since = sources.iter().map(|it| remotes.lookup_version(it.target(), now)).min();
     let keys: Vec<&[u8]> = missing.iter().map(|key| key.bytes()).collect();
     let room_bytes = ROOM_BYTES.max(worker.store().item_bytes_max());
     let sleep = |time: Duration| dispatcher.clock().sleep_ms(time.as_millis() as u64);

@@ -5,6 +5,7 @@ use super::client::ClientContext;
 use super::gaps::{Awaited, Gaps, render};
 use crate::forward::{DeferredRequests, Forwarding, depends_on_old_item};
 use crate::front_end::FrontEnd;
+use bytes::Bytes;
 use ringcached_cluster::PlacedKey;
 use ringcached_connections::Output;
 use ringcached_protocol::item::{Get, HashedKey, Meta, Op, Request, Wanted, WantedValue};
@@ -14,7 +15,7 @@ use ringcached_replication::{
     MirrorLookup, NotPrimary, Primary, Worker,
 };
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{PREFETCH_MAX, SharedValue};
+use ringcached_store::{PREFETCH_MAX, SharedValue, StoredItem};
 use ringcached_telemetry::SampledOp;
 use ringcached_wire::Role;
 use std::ops::Range;
@@ -100,7 +101,7 @@ impl<'a> RequestBatch<'a> {
         let value_len = self.executor.get(key, |item| {
             let Meta { flags, cas, .. } = item.meta();
             format.begin_hit(key.bytes(), flags, cas, item.value_len(), out.bytes());
-            out.value(item);
+            write_value(item, out);
             item.value_len()
         });
         if value_len.is_some() {
@@ -188,7 +189,7 @@ impl<'a> RequestBatch<'a> {
         }
 
         let now = worker.now();
-        match worker.mirrors().look_up(
+        match worker.hot_mirrors().look_up(
             key,
             CopyAccess { primary, has_read_lease, now },
             worker.store(),
@@ -263,7 +264,7 @@ impl<'a> RequestBatch<'a> {
         };
         let from = out.bytes().len();
         let executed = self.executor.execute(role, request, placed, shared, |response, item| {
-            format.render_with_value(request, response, out, |out| out.value(item));
+            format.render_with_value(request, response, out, |out| write_value(item, out));
         });
         let Ok(ExecutedRequest { response, copies }) = &executed else { return Err(NotPrimary) };
         if !response.has_value(request.wanted) {
@@ -339,5 +340,15 @@ impl<'a> RequestBatch<'a> {
             let requests = DeferredRequests::new(self.worker.now());
             Box::new(PendingWork { requests, gaps: Gaps::default(), flush: None })
         })
+    }
+}
+
+/// Adds the value of an item to the replies. A large one is not copied.
+#[expect(clippy::inline_always, reason = "every hit passes through it")]
+#[inline(always)]
+fn write_value(item: &StoredItem<'_>, out: &mut Output) {
+    match item.large_value() {
+        Some(value) => out.large_value(Bytes::from_owner(value)),
+        None => item.append_value(out.bytes()),
     }
 }

@@ -147,7 +147,7 @@ impl WaitTimer {
     ) -> EndedWait {
         let at = client.worker().clock().elapsed();
         let waited = at.saturating_sub(self.began);
-        client.front().stats.wait_times.note(waited, at);
+        client.front().stats.wait_times.record(waited, at);
         let slow = self.local.entry(client, waited).map(|mut entry| {
             let holdup = forwarding.holdup();
             let (node, request, part_s) = match holdup {
@@ -254,7 +254,7 @@ mod tests {
         let timer = BatchTimer::start(ClientContext::new(&front, None));
         worker.counters().cmd_get.add(1);
         let key = worker.router().hashed(Key::new(b"k").unwrap());
-        let lock_briefly = || parts.store.version(key, parts.clock.now());
+        let lock_briefly = || parts.store.versions().version(key, parts.clock.now());
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
             scope.spawn(|| {

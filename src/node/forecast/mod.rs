@@ -114,12 +114,12 @@ impl Forecaster {
 
     fn follow_flushes(&mut self, now: Timestamp) {
         let store = &self.real.store;
-        let flushed = store.flush_floor(now).max(store.highest_prefix_floor());
+        let flushed = store.flushes().flush_floor(now).max(store.flushes().highest_prefix_floor());
         if flushed > self.flushed {
             // Only the new flushes cover this version.
             let version = Version(self.flushed.0 + 1);
             self.simulator.remove_keys(&|_, key| {
-                Key::new(key).is_ok_and(|key| store.is_flushed(key, version, now))
+                Key::new(key).is_ok_and(|key| store.flushes().is_flushed(key, version, now))
             });
             self.flushed = flushed;
         }

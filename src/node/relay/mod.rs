@@ -66,7 +66,7 @@ impl Relay {
         }
         if let Some((changes, _)) = &*thread {
             // A delete has to leave a trace, or a lookup could undo it.
-            self.store.keep_tombstones();
+            self.store.replica().keep_tombstones();
             self.remotes.configure(config, self.cluster_clock.now());
             changes.send_replace(());
         }
@@ -119,6 +119,7 @@ impl RelayLoop {
                 },
                 Some(ended) = self.senders.join_next() => ended.expect("a sender has panicked"),
                 () = self.remotes.report_due() => {}
+                () = self.remotes.keep_collecting() => {}
                 () = sleep(REPORT_PERIOD), if !self.senders.is_empty() => {}
             }
             self.reporter.tick();

@@ -143,7 +143,7 @@ impl<'a> RemoteConnection<'a> {
                         Answered::Batch(last) => remotes.acknowledge(id, &last),
                         Answered::Heartbeat { sent } => {
                             if let Some(source) = &source {
-                                source.note_round_trip(sent.elapsed());
+                                source.record_round_trip(sent.elapsed());
                             }
                         }
                     }

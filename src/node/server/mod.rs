@@ -623,6 +623,7 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
         slot_bits: layout.slot_bits,
         node: config.node.id.0,
         evicts: config.settings.evict,
+        threads: config.settings.threads,
     }
 }
 

@@ -33,7 +33,7 @@ pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut Stats
     report.stat("ring_phase_waits_for", overview.phase_waits_for.join(","));
     report.stat("waits_for", overview.waits_for.join(","));
     report.stat("join_troubles", overview.join_troubles.join("; "));
-    report.stat("flush_floor", statistics.store.flush_floor(now).0);
+    report.stat("flush_floor", statistics.store.flushes().flush_floor(now).0);
     report.stat("view", view.fingerprint());
     reads(statistics, report);
     slots(view, report);
@@ -56,7 +56,7 @@ pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut Stats
     for reason in DropReason::ALL {
         report.stat(
             format_args!("items_dropped_{}", reason.name()),
-            statistics.store.dropped(reason),
+            statistics.store.retirement().dropped(reason),
         );
     }
     report.stat("slots_hidden", statistics.repairs.purges.hidden_slots());

@@ -170,7 +170,8 @@ fn transfers(statistics: &Statistics) {
         "Items dropped because they may have been overwritten while this node was away, or in a remote"
     );
     for reason in DropReason::ALL {
-        counter!(name, "reason" => reason.name()).absolute(statistics.store.dropped(reason));
+        counter!(name, "reason" => reason.name())
+            .absolute(statistics.store.retirement().dropped(reason));
     }
     counter!(name, "reason" => "remote").absolute(statistics.repairs.purges.dropped_for_remotes());
     set(

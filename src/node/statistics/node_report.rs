@@ -82,7 +82,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         last_flush: last_flush(statistics, now),
         drops: statistics.repairs.drops.reports(now),
         hidden_slots: statistics.repairs.purges.hidden_slots(),
-        remotes: statistics.remotes.reports(statistics.store.version_time(now)),
+        remotes: statistics.remotes.reports(statistics.store.versions().version_time(now)),
         namespaces: namespaces::reports(statistics, &recent.namespaces, recent.seconds),
         pending_changes: statistics.configuration.pending_changes(),
         members_seen: statistics.configuration.members_seen() as u64,
@@ -173,7 +173,7 @@ pub(crate) fn transfers(statistics: &Statistics) -> Vec<TransferReport> {
 pub(crate) fn of_item(statistics: &Statistics, key: &[u8], now: Timestamp) -> Option<ItemReport> {
     let key = Key::new(key).ok()?;
     let hash = statistics.view.reader().view().hash(key.bytes());
-    let version_ms = statistics.store.version_time(now).unix_ms();
+    let version_ms = statistics.store.versions().version_time(now).unix_ms();
     statistics.store.peek(HashedKey { key, hash }, now, |found| {
         let meta = found.meta();
         ItemReport {

@@ -74,6 +74,7 @@ impl Client {
             slot_bits: Layout::default().slot_bits,
             node: 1,
             evicts: true,
+            threads: 1,
         };
         let store = Store::new(&config, Timestamp::from_unix_ms(START_S * 1000));
         store.set_namespaces(&settings.namespaces.clone().into());

@@ -82,9 +82,9 @@ fn a_flush_empties_the_simulation_of_the_keys_that_it_covers() {
     };
     for prefix in [b"a", b"b"] {
         assert_eq!(keys_after("ms a1 0\r\n\r\nms b1 0\r\n\r\n"), 2);
-        node.replication.store.flush_prefixes(
+        node.replication.store.flushes().flush_prefixes(
             &[prefix],
-            node.replication.store.next_floor(node.replication.clock.now()),
+            node.replication.store.flushes().next_floor(node.replication.clock.now()),
         );
         assert_eq!(keys_after(""), 1);
     }

@@ -84,7 +84,7 @@ impl Crawler {
         let mut due = self.clock.now() + pause;
         while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
             let now = self.clock.now();
-            self.delays.note_timer(now.since(due), now);
+            self.delays.record_timer(now.since(due), now);
             // The panic was already reported. The thread must go on, or expired items would stay.
             if catch_unwind(AssertUnwindSafe(|| self.round(now))).is_err() {
                 error!("the crawler panicked, and is carrying on");
@@ -142,11 +142,14 @@ struct AnnouncedFlushes {
 
 impl AnnouncedFlushes {
     fn catch_up(&mut self, store: &Store, watch: &Watchers, now: Timestamp) {
-        let latest = Self { floor: store.flush_floor(now), prefix_flushes: store.prefix_flushes() };
+        let latest = Self {
+            floor: store.flushes().flush_floor(now),
+            prefix_flushes: store.flushes().prefix_flushes(),
+        };
         if latest.floor > self.floor {
             watch.announce(ChangeNotice::All, now);
         } else if latest.prefix_flushes > self.prefix_flushes {
-            store.prefix_floors_since(self.prefix_flushes, &mut |prefix, _| {
+            store.flushes().prefix_floors_since(self.prefix_flushes, &mut |prefix, _| {
                 watch.announce(ChangeNotice::Prefix(PrefixBucket::of(prefix)), now);
             });
         }

@@ -6,7 +6,7 @@ use ringcached_connections::{ConnectionRecord, HandlerFactory};
 use ringcached_frontend::{Session, ThreadFrontEnd};
 use ringcached_links::Lane;
 use ringcached_replication::Worker;
-use ringcached_telemetry::{Heartbeats, now};
+use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -47,15 +47,25 @@ impl HandlerFactory for SessionFactory {
     fn background_task(&mut self) -> Pin<Box<dyn Future<Output = ()>>> {
         let lane = self.lane.take();
         let heartbeats = super::keep_beating(Arc::clone(&self.heartbeats), self.worker.number());
+        let sweeps = sweep_hot_mirrors(Rc::clone(&self.worker));
         let timers = Rc::clone(self.worker.rpc().timers());
         Box::pin(async move {
             spawn_local(async move { timers.run(now).await });
             spawn_local(heartbeats);
+            spawn_local(sweeps);
             let Some((lane, handler)) = lane else { return };
             // The sender is dropped if the node ends before another node joins it.
             if let Ok(lane) = lane.await {
                 handler.serve(lane).await;
             }
         })
+    }
+}
+
+/// Frees the mirrors that only this worker still keeps, even if it gets no more reads.
+async fn sweep_hot_mirrors(worker: Rc<Worker>) {
+    loop {
+        tokio::time::sleep(HEARTBEAT_PERIOD).await;
+        worker.hot_mirrors().sweep();
     }
 }

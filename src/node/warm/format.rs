@@ -285,8 +285,8 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     if item_flags & !ITEM_FLAGS != 0 || is_tombstone && value_len > 0 {
         return None;
     }
-    let lease = RecacheState { stale: item_flags & STALE != 0, won: item_flags & WON != 0 };
-    let body = (!is_tombstone).then_some(ReplicatedBody { flags, cas, lease, value });
+    let recache = RecacheState { stale: item_flags & STALE != 0, won: item_flags & WON != 0 };
+    let body = (!is_tombstone).then_some(ReplicatedBody { flags, cas, recache, value });
     let copied = ReplicatedItem { version, expiry, body };
     Some(Item { key, copied, is_fetched: item_flags & FETCHED != 0 })
 }
@@ -374,25 +374,18 @@ mod tests {
 
     #[test]
     fn items_are_read_as_they_were_written() {
-        let lease = RecacheState { stale: true, won: false };
+        let recache = RecacheState { stale: true, won: false };
         let expiry = Expiry::At(1_800_000_100);
         let version = Version(0x0102_0304_0506_0708);
-        let meta = Meta {
-            flags: 70_000,
-            expiry,
-            version,
-            cas: 12,
-            recache: lease,
-            fetched: true,
-            accessed_s: 0,
-        };
+        let meta =
+            Meta { flags: 70_000, expiry, version, cas: 12, recache, fetched: true, accessed_s: 0 };
         let mut bytes = Vec::new();
         let key = Key::new(b"user:1").unwrap();
         ItemHead { key, meta, value_len: Some(3) }.append(&mut bytes);
         bytes.extend(b"v\r\n");
         ItemHead { key, meta, value_len: None }.append(&mut bytes);
         let mut rest = &bytes[..];
-        let body = ReplicatedBody { flags: 70_000, cas: 12, lease, value: b"v\r\n" };
+        let body = ReplicatedBody { flags: 70_000, cas: 12, recache, value: b"v\r\n" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
         assert_eq!(item(&mut rest), Some(Item { key, copied, is_fetched: true }));
         let copied = ReplicatedItem { body: None, ..copied };

@@ -24,10 +24,10 @@ use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_connections::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{ReplicationParts, SlotSet};
+use ringcached_replication::ReplicationParts;
 use ringcached_ring::{Layout, NodeId};
 use ringcached_store::Store;
-use ringcached_sync::Subscriber;
+use ringcached_sync::{SlotSet, Subscriber};
 use ringcached_wire::{SavedOutbox, layout_fingerprint};
 use std::fs::{self, File};
 use std::io::{self, BufReader};
@@ -206,8 +206,8 @@ impl WarmRestart {
         let header = FileHeader {
             origin: self.origin,
             written: wall,
-            floor: store.flush_floor(now),
-            flush_at: store.scheduled_flush().map(|at| wall.after_ms(flushes_in_ms(at))),
+            floor: store.flushes().flush_floor(now),
+            flush_at: store.flushes().scheduled_flush().map(|at| wall.after_ms(flushes_in_ms(at))),
         };
         let is_cut_short = || stopper.requested() == Some(Stop::Now);
         let kept = stop_state.kept_slots();

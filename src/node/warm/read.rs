@@ -58,7 +58,7 @@ pub(super) fn read(
     wanted.check(&header)?;
     // What a node flushed while it was alone says nothing about the items of a cluster.
     if header.origin.cluster == wanted.origin.cluster {
-        store.raise_floor(header.floor);
+        store.flushes().raise_floor(header.floor);
     }
     let remaining = bytes.saturating_sub(HEADER_BYTES as u64);
     let mut reading = Reading::new(from, remaining, &header, wanted, store);
@@ -75,7 +75,7 @@ pub(super) fn read(
     // In a cluster a scheduled flush ends with the node.
     if let (Some(at), None) = (header.flush_at, wanted.origin.cluster) {
         let in_ms = at.unix_ms().saturating_sub(header.written.unix_ms());
-        store.flush(header.written.min(wanted.now).after_ms(in_ms), wanted.now);
+        store.flushes().flush(header.written.min(wanted.now).after_ms(in_ms), wanted.now);
     }
     Ok(ReadIn { bytes, ..reading.read_in })
 }
@@ -193,14 +193,14 @@ impl<'a, R: Read> Reading<'a, R> {
                 self.store.set_namespaces(&text.parse::<NamespaceList>().ok()?.into());
             }
             PREFIX_FLOORS => {
-                self.store.raise_prefix_floors(&decode_floors(mem::take(&mut body))?);
+                self.store.flushes().raise_prefix_floors(&decode_floors(mem::take(&mut body))?);
             }
             OUTBOX => self.outbox.extend(mem::take(&mut body)),
             EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {
                 while !body.is_empty() {
                     let (slot, version) = forgotten(&mut body)?;
-                    self.store.forgotten().raise(slot, version);
+                    self.store.replica().forgotten().raise(slot, version);
                 }
             }
             _ => {
@@ -238,11 +238,14 @@ impl<'a, R: Read> Reading<'a, R> {
         let copied = ReplicatedItem { expiry, ..copied };
         let key = HashedKey::new(self.wanted.seed, key);
         if copied.expiry.has_passed(now) {
-            self.store.forgotten().raise(self.store.slot(key.hash), copied.version);
+            self.store
+                .replica()
+                .forgotten()
+                .raise(self.store.replica().slot(key.hash), copied.version);
             self.read_in.expired += is_item;
             return;
         }
-        match self.store.merge(key, now, &copied) {
+        match self.store.replica().merge(key, now, &copied) {
             MergeOutcome::Stored => self.read_in.items += is_item,
             // The item was flushed.
             MergeOutcome::Outdated | MergeOutcome::Late => {}

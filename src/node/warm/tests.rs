@@ -27,8 +27,15 @@ fn later(seconds: u64) -> Timestamp {
 }
 
 fn store_of(seed: u64, item_bytes_max: usize) -> Store {
-    let config =
-        StoreConfig { memory: 64 << 20, item_bytes_max, seed, slot_bits: 8, node: 1, evicts: true };
+    let config = StoreConfig {
+        memory: 64 << 20,
+        item_bytes_max,
+        seed,
+        slot_bits: 8,
+        node: 1,
+        evicts: true,
+        threads: 1,
+    };
     Store::new(&config, NOW)
 }
 
@@ -37,13 +44,13 @@ fn empty() -> Store {
 }
 
 fn put(store: &Store, seed: u64, key: &[u8], copied: &ReplicatedItem<'_>) {
-    let merged = store.merge(HashedKey::new(seed, Key::new(key).unwrap()), NOW, copied);
+    let merged = store.replica().merge(HashedKey::new(seed, Key::new(key).unwrap()), NOW, copied);
     assert_eq!(merged, MergeOutcome::Stored);
 }
 
 fn item(number: u64, value: &[u8]) -> ReplicatedItem<'_> {
     let version = Version(Version::end_of(NOW).0 - 1000 + number);
-    let body = ReplicatedBody { flags: 0, cas: version.0, lease: RecacheState::default(), value };
+    let body = ReplicatedBody { flags: 0, cas: version.0, recache: RecacheState::default(), value };
     ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) }
 }
 
@@ -55,8 +62,8 @@ fn mixed() -> Store {
     put(&store, SEED, b"expires", &expires);
     let large = vec![7; 200_000];
     put(&store, SEED, b"large", &item(3, &large));
-    let lease = RecacheState { stale: true, won: true };
-    let body = ReplicatedBody { flags: 70_000, cas: 42, lease, value: b"old" };
+    let recache = RecacheState { stale: true, won: true };
+    let body = ReplicatedBody { flags: 70_000, cas: 42, recache, value: b"old" };
     put(&store, SEED, b"stale", &ReplicatedItem { body: Some(body), ..item(4, b"") });
     put(&store, SEED, b"deleted", &ReplicatedItem { body: None, ..item(5, b"") });
     let key = Key::new(b"plain").unwrap();
@@ -82,8 +89,8 @@ fn all(store: &Store, now: Timestamp) -> BTreeMap<Vec<u8>, String> {
 }
 
 fn header(store: &Store) -> FileHeader {
-    let floor = store.flush_floor(NOW);
-    let flush_at = store.scheduled_flush();
+    let floor = store.flushes().flush_floor(NOW);
+    let flush_at = store.flushes().scheduled_flush();
     FileHeader { origin: ALONE, written: NOW, floor, flush_at }
 }
 
@@ -128,14 +135,15 @@ fn all_items_are_read_as_they_were_written() {
     assert_eq!(all(&after, later(1)).len(), 5, "a tombstone too");
     let hash = KeyHash::new(77, b"deleted");
     let key = Key::new(b"deleted").unwrap();
-    let merged = after.merge(HashedKey { key, hash }, later(1), &item(4, b"back from the dead"));
+    let merged =
+        after.replica().merge(HashedKey { key, hash }, later(1), &item(4, b"back from the dead"));
     assert_eq!(merged, MergeOutcome::Outdated);
 }
 
 #[test]
 fn a_node_of_a_cluster_remembers_its_flushed_prefixes() {
     let before = mixed();
-    before.flush_prefixes(&[b"pl"], before.next_floor(NOW));
+    before.flushes().flush_prefixes(&[b"pl"], before.flushes().next_floor(NOW));
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let header = FileHeader { origin, ..header(&before) };
     let mut bytes = Vec::new();
@@ -144,8 +152,8 @@ fn a_node_of_a_cluster_remembers_its_flushed_prefixes() {
     let wanted = Requirements { origin, ..wanted(NOW) };
     assert_eq!(read(&bytes[..], bytes.len() as u64, &wanted, &after).unwrap().items, 3);
     let key = HashedKey::new(SEED, Key::new(b"plain").unwrap());
-    assert_eq!(after.merge(key, NOW, &item(1, b"value")), MergeOutcome::Outdated);
-    assert_eq!(after.forgotten().highest(0), Version::ZERO, "no other key is in doubt");
+    assert_eq!(after.replica().merge(key, NOW, &item(1, b"value")), MergeOutcome::Outdated);
+    assert_eq!(after.replica().forgotten().highest(0), Version::ZERO, "no other key is in doubt");
 }
 
 #[test]
@@ -198,8 +206,8 @@ fn a_changed_byte_is_refused() {
 #[test]
 fn a_cluster_node_remembers_what_it_has_forgotten() {
     let before = mixed();
-    before.forgotten().raise(7, Version(70));
-    before.forgotten().raise(8, Version(80));
+    before.replica().forgotten().raise(7, Version(70));
+    before.replica().forgotten().raise(8, Version(80));
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let mut bytes = Vec::new();
     let header = FileHeader { origin, ..header(&before) };
@@ -207,9 +215,9 @@ fn a_cluster_node_remembers_what_it_has_forgotten() {
     let after = empty();
     read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(later(200)) }, &after)
         .unwrap();
-    assert_eq!([7, 8].map(|slot| after.forgotten().highest(slot).0), [70, 0]);
-    let expired = after.slot(KeyHash::new(SEED, b"expires"));
-    assert_eq!(after.forgotten().highest(expired), item(2, b"").version);
+    assert_eq!([7, 8].map(|slot| after.replica().forgotten().highest(slot).0), [70, 0]);
+    let expired = after.replica().slot(KeyHash::new(SEED, b"expires"));
+    assert_eq!(after.replica().forgotten().highest(expired), item(2, b"").version);
 }
 
 #[test]
@@ -334,15 +342,15 @@ fn items_that_have_expired_since_are_counted() {
 #[test]
 fn flushed_items_do_not_return() {
     let before = mixed();
-    let floor = before.flush(NOW, NOW).unwrap();
+    let floor = before.flushes().flush(NOW, NOW).unwrap();
     let after = empty();
     assert_eq!(read_again(&written(&before), NOW, &after).unwrap().items, 0);
-    assert_eq!(after.flush_floor(NOW), floor);
+    assert_eq!(after.flushes().flush_floor(NOW), floor);
     // Other nodes may still have the item.
     let hash = KeyHash::new(SEED, b"plain");
     let key = Key::new(b"plain").unwrap();
     assert_eq!(
-        after.merge(HashedKey { key, hash }, NOW, &item(1, b"value")),
+        after.replica().merge(HashedKey { key, hash }, NOW, &item(1, b"value")),
         MergeOutcome::Outdated
     );
 }
@@ -350,13 +358,13 @@ fn flushed_items_do_not_return() {
 #[test]
 fn a_scheduled_flush_survives_a_restart() {
     let before = mixed();
-    before.flush(later(10), NOW);
+    before.flushes().flush(later(10), NOW);
     let bytes = written(&before);
     let soon = empty();
     let late = empty();
     read_again(&bytes, later(5), &soon).unwrap();
     assert_eq!(all(&soon, later(5)).len(), 5);
-    soon.flush_floor(later(10));
+    soon.flushes().flush_floor(later(10));
     assert_eq!(all(&soon, later(10)).len(), 0);
     read_again(&bytes, later(20), &late).unwrap();
     assert_eq!(all(&late, later(20)).len(), 0);
@@ -519,7 +527,7 @@ fn only_keys_that_the_node_owns_are_written() {
     let kept = all(&begun.store, NOW).len();
     assert!((400..600).contains(&kept), "{kept} of 1000, as one of two: {said}");
     let slots = stop_state(2).kept_slots();
-    let keeps = |key: &Vec<u8>| slots.contains(store.slot(KeyHash::new(SEED, key)));
+    let keeps = |key: &Vec<u8>| slots.contains(store.replica().slot(KeyHash::new(SEED, key)));
     assert_eq!(all(&store, NOW).keys().filter(|&key| keeps(key)).count(), kept);
 }
 

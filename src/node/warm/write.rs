@@ -59,8 +59,8 @@ pub(super) fn write(
     let mut has_more = true;
     while has_more {
         let mut outcome = Ok(());
-        has_more = store.list(&mut walk, now, |hash, key, found| {
-            if outcome.is_ok() && keeps(store.slot(hash)) {
+        has_more = store.replica().list(&mut walk, now, |hash, key, found| {
+            if outcome.is_ok() && keeps(store.replica().slot(hash)) {
                 let mut meta = found.meta();
                 meta.expiry = meta.expiry.by_other_clock(now, by_wall);
                 outcome = writing.item(key, meta, found);
@@ -71,8 +71,10 @@ pub(super) fn write(
     writing.end_chunk()?;
     // Only a node of a cluster meets other copies. The walk has forgotten the expired items.
     let mut slots = Vec::new();
-    for slot in (0..store.slots()).filter(|&slot| header.origin.cluster.is_some() && keeps(slot)) {
-        let version = store.forgotten().highest(slot);
+    for slot in
+        (0..store.replica().slots()).filter(|&slot| header.origin.cluster.is_some() && keeps(slot))
+    {
+        let version = store.replica().forgotten().highest(slot);
         if version > Version::ZERO {
             append_forgotten(slot, version, &mut slots);
         }
@@ -134,7 +136,7 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
 
     fn prefix_floors(&mut self, store: &Store) -> io::Result<()> {
         let mut chunks = Vec::new();
-        store.prefix_floors_since(0, &mut |prefix, floor| {
+        store.flushes().prefix_floors_since(0, &mut |prefix, floor| {
             let open = chunks.pop_if(|chunk: &mut Vec<u8>| chunk.len() < WARM_CHUNK_BYTES);
             let mut chunk = open.unwrap_or_default();
             PrefixFlush { prefix, floor }.append_to(&mut chunk);

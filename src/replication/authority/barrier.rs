@@ -4,9 +4,9 @@
 //! Each worker has a link of its own, so an announcement may overtake copies that a worker sent
 //! before it.
 
-use crate::authority::active_batches::ActiveBatches;
 use ringcached_calls::{Peer, Peers};
 use ringcached_ring::NodeId;
+use ringcached_sync::ActiveBatches;
 use std::sync::Arc;
 
 /// Sees the batches of all threads, and the calls that they have sent.

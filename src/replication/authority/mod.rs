@@ -1,17 +1,16 @@
 //! Decides who may execute a key. This is the only place that does, for this node's clients and
 //! for other nodes alike.
 
-pub(crate) mod active_batches;
 pub(crate) mod barrier;
 pub(crate) mod held_leases;
 mod stall;
 
 use crate::authority::held_leases::HeldLeases;
 use crate::authority::stall::StallWatch;
-use crate::repair::slots::{SharedSlotSet, SlotSet};
 use ringcached_cluster::{ClusterView, OnRing};
 use ringcached_protocol::item::{Failure, Timestamp};
 use ringcached_ring::NodeId;
+use ringcached_sync::{SharedSlotSet, SlotSet};
 use ringcached_wire::Role;
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -169,9 +169,11 @@ impl Replicator {
                         Call { keys: copies.keys(), is_optional: copies.is_optional(), ..call };
                     rpc.begin(to, call, |call, link| {
                         let (items, large_values) = copies.items(now);
-                        let floor = store.flush_floor(now).0;
-                        let current_until =
-                            batch.current_until().unwrap_or_else(|| store.delivered_until(now)).0;
+                        let floor = store.flushes().flush_floor(now).0;
+                        let current_until = batch
+                            .current_until()
+                            .unwrap_or_else(|| store.versions().delivered_until(now))
+                            .0;
                         let message = Message::Replicate(Replicate {
                             call,
                             floor,

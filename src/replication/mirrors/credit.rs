@@ -5,7 +5,7 @@
 /// A mirror without credit is only revalidated. That costs the writers nothing, and shows how many
 /// reads it would have answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Credit(i8);
+pub(super) struct MirrorCredit(i8);
 
 /// An invalidation is one request, and a write waits for it. So it has to save more than one read.
 const CHANGE_COST: i8 = 2;
@@ -14,7 +14,7 @@ const CHANGE_COST: i8 = 2;
 const CREDIT_MIN: i8 = -8;
 const CREDIT_MAX: i8 = 16;
 
-impl Credit {
+impl MirrorCredit {
     /// The reads that have made a key a candidate are worth one try.
     pub(super) const FIRST: Self = Self(1);
 

@@ -1,7 +1,6 @@
 //! Which nodes mirror which of this node's keys. It knows nothing of the items: a mirror may outlive
 //! its item here, and the next write of its key still has to invalidate it.
 
-
 use crate::hashed::HashMapByKey;
 use crossbeam_utils::CachePadded;
 use ringcached_calls::Holding;
@@ -9,8 +8,8 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
 use smallvec::SmallVec;
-use std::sync::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 
 /// The nodes that have to be told when a key changes.
 ///
@@ -160,7 +159,6 @@ const HOLDER_BYTES: u64 = 80;
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     const KEY: KeyHash = KeyHash(7);
     const NODE: NodeId = NodeId(1);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// One worker's access to the mirrors.
-pub(crate) struct HotMirrors {
+pub struct HotMirrors {
     mirrors: Arc<Mirrors>,
     cache: RefCell<HotPlaces>,
     hits_until_admission: Cell<u8>,
@@ -31,7 +31,7 @@ struct HotPlaces {
 
 /// A mirror that has the answer to a read.
 #[derive(Debug)]
-pub(crate) enum MirrorHit<'a> {
+pub enum MirrorHit<'a> {
     /// It is in the worker's cache.
     Cached(Ref<'a, Mirror>),
     /// It comes from the table of the node.
@@ -53,7 +53,7 @@ impl HotMirrors {
     /// Looks for the mirror of a key. The read lease has to be checked first, because a new one only
     /// covers what is fetched after it has begun.
     #[inline]
-    pub(crate) fn look_up(
+    pub fn look_up(
         &self,
         key: HashedKey<'_>,
         access: CopyAccess,
@@ -82,7 +82,7 @@ impl HotMirrors {
 
     /// Frees the mirrors that have left the table. Call it about once a second, also on an idle
     /// worker, because they take room from other mirrors until then.
-    pub(crate) fn sweep(&self) {
+    pub fn sweep(&self) {
         self.clear_if(|mirror| mirror.residency().has_left());
     }
 

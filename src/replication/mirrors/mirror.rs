@@ -1,18 +1,19 @@
 //! One mirrored item, and the fetch that makes or renews it.
 
-
+use super::credit::MirrorCredit;
+use super::table::Residency;
 use bytes::Bytes;
 use ringcached_calls::Value;
-use ringcached_protocol::item::{Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version};
+use ringcached_protocol::item::{
+    Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version,
+};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::ChangeStamp;
 use ringcached_wire::{MirrorRequest, MirrorTerms};
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU8, Ordering};
-use super::credit::Credit;
-use super::table::Residency;
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 
 /// The memory of a mirror apart from its key and value: itself, its allocations and its place in the
 /// table.
@@ -33,7 +34,7 @@ pub struct Mirror {
     source: NodeId,
     term_end: Timestamp,
     stamp: ChangeStamp,
-    credit: Credit,
+    credit: MirrorCredit,
     reads: AtomicU8,
     last_read_s: AtomicU32,
     residency: Residency,
@@ -49,7 +50,7 @@ pub struct MirrorFetch {
     /// Both are from before the request is sent.
     stamp: ChangeStamp,
     began: Timestamp,
-    credit: Credit,
+    credit: MirrorCredit,
     wants_term: bool,
 }
 
@@ -114,7 +115,7 @@ impl Mirror {
     pub(super) fn count_read(&self, now: Timestamp) -> bool {
         // The hottest mirrors are read by all workers, which soon have nothing left to write here.
         let reads = self.reads.load(Ordering::Relaxed);
-        if reads < Credit::READS_MAX {
+        if reads < MirrorCredit::READS_MAX {
             self.reads.store(reads + 1, Ordering::Relaxed);
         }
         let is_first = self.last_read_s.load(Ordering::Relaxed) != now.unix_s();
@@ -142,7 +143,7 @@ impl MirrorFetch {
         access: super::CopyAccess,
     ) -> Self {
         let now = access.now;
-        let credit = held.as_ref().map_or(Credit::FIRST, |held| {
+        let credit = held.as_ref().map_or(MirrorCredit::FIRST, |held| {
             let credit = held.credit.after_reads(held.reads.load(Ordering::Relaxed));
             if now < held.term_end { credit.after_change() } else { credit }
         });

@@ -9,12 +9,11 @@
 mod credit;
 pub(crate) mod holders;
 pub(crate) mod hot;
-mod mirror;
+pub(crate) mod mirror;
 mod sightings;
 mod table;
 #[cfg(test)]
 mod tests;
-
 
 use mirror::MIRROR_BYTES;
 use ringcached_protocol::item::{HashedKey, Timestamp};
@@ -22,8 +21,8 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
 use ringcached_sync::ChangeCounts;
 use sightings::Sightings;
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use table::MirrorTable;
 
 pub(crate) use hot::{HotMirrors, MirrorHit};
@@ -70,13 +69,7 @@ pub enum MirrorLookup<'a> {
 impl Mirrors {
     /// Records what a forwarded read has found, for a key without a mirror.
     #[inline]
-    pub fn record_forwarded(
-        &self,
-        hash: KeyHash,
-        cas: u64,
-        value_len: usize,
-        store: &Store,
-    ) {
+    pub fn record_forwarded(&self, hash: KeyHash, cas: u64, value_len: usize, store: &Store) {
         let tables = self.tables.get_or_init(|| MirrorTables::new(store));
         // Its primary would invalidate a mirror that there was no room for.
         if (value_len as u64) < tables.items.capacity() * 9 / 10 {
@@ -165,11 +158,11 @@ impl MirrorTables {
         let has_answer = has_read_lease
             && mirror.has_key(key.key)
             && mirror.is_current(primary, self.changes.stamp(self.bucket(key.hash)), now)
-            && !store.is_flushed(key.key, mirror.version(), now);
+            && !store.flushes().is_flushed(key.key, mirror.version(), now);
         if has_answer {
             mirror.residency().add_use();
             if mirror.count_read(now) {
-                store.report_read(key.hash);
+                store.read_reports().report_read(key.hash);
             }
         }
         has_answer

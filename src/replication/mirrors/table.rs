@@ -5,7 +5,7 @@
 //! 2024): a hand moves from old mirrors to new ones, and evicts those that were not used lately.
 
 use super::mirror::Mirror;
-use crate::peers::hashed::HashMapByKey;
+use crate::hashed::HashMapByKey;
 use crossbeam_utils::CachePadded;
 use ringcached_ring::KeyHash;
 use std::array;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::peers::replies::Value;
 use bytes::Bytes;
+use ringcached_calls::Value;
 use ringcached_protocol::item::{ItemFacts, Key, Ttl, Version};
 use ringcached_store::StoreConfig;
 use ringcached_wire::MirrorTerms;
@@ -28,6 +28,7 @@ impl Scene {
             slot_bits: 8,
             node: 1,
             evicts: true,
+            threads: 1,
         };
         let mirrors = Arc::default();
         Self { store: Store::new(&config, NOW), hot: HotMirrors::new(&mirrors), mirrors }
@@ -188,7 +189,7 @@ fn a_cached_mirror_stops_answering_when_the_shared_one_does() {
         |scene| scene.mirrors.invalidate(key("k").hash),
         |scene| scene.mirrors.invalidate_all(),
         |scene| scene.mirrors.remove(key("k").hash),
-        |scene| scene.store.raise_floor(Version::start_of(NOW)),
+        |scene| scene.store.flushes().raise_floor(Version::start_of(NOW)),
     ];
     for change in changes {
         let scene = Scene::new();

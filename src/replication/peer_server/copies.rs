@@ -49,7 +49,7 @@ impl CopyReceiver {
         let mut executor = Executor::new(&self.worker);
         let mut worst = CopyOutcome::Accepted;
         let mut late = Vec::new();
-        if Version(message.floor) > self.worker.store().flush_floor(now) {
+        if Version(message.floor) > self.worker.store().flushes().flush_floor(now) {
             self.flushes.apply_floor(Version(message.floor));
         }
         let source = CopySource {
@@ -101,10 +101,11 @@ impl CopyReceiver {
         let store = self.worker.store();
         let is_unexpected_write = || {
             self.worker.router().view(|view| view.primary(placed)) != Some(from)
-                && Version(item.version) > store.delivered_until(now)
+                && Version(item.version) > store.versions().delivered_until(now)
         };
         let may_be_rival = item.body.is_some() && (trust.is_bridge() || is_unexpected_write());
-        !may_be_rival || trust.admits_rival(from, sequence, store.slot(placed.hash()), now)
+        !may_be_rival
+            || trust.admits_rival(from, sequence, store.replica().slot(placed.hash()), now)
     }
 
     fn store_copy(
@@ -119,7 +120,12 @@ impl CopyReceiver {
         let Ok(key) = Key::new(item.key) else { return CopyOutcome::Refused };
         let key = HashedKey { key, hash: placed.hash() };
         if let Some(queued) = item.queued {
-            self.remotes.keep(from, key.bytes(), queued, self.worker.store().version_time(now));
+            self.remotes.keep(
+                from,
+                key.bytes(),
+                queued,
+                self.worker.store().versions().version_time(now),
+            );
         }
 
         let is_first = item.body.is_some_and(|body| body.is_first);
@@ -157,7 +163,7 @@ fn to_replicated_item<'a>(item: &ReplicaItem<'a>, now: Timestamp) -> ReplicatedI
     let body = item.body.map(|body| ReplicatedBody {
         flags: body.flags,
         cas: body.cas,
-        lease: RecacheState { stale: body.stale, won: body.won },
+        recache: RecacheState { stale: body.stale, won: body.won },
         value: body.value,
     });
     ReplicatedItem {

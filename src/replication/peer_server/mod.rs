@@ -140,7 +140,7 @@ impl PeerServer {
             }
             &Message::Namespaces(notice) => self.exchange_namespaces(link, notice)?,
             Message::OutboxReport(report) => {
-                self.remotes.note_report(link.node(), report, self.cluster_clock.now());
+                self.remotes.receive_report(link.node(), report, self.cluster_clock.now());
                 if let Some(call) = report.call {
                     acknowledge(link, call, true);
                 }
@@ -210,7 +210,7 @@ impl PeerServer {
         }
         let slots = slots.iter().map(|slot| u32::from_le_bytes(*slot));
         // A retired slot takes no copies. The sender tries again, until the purge is over.
-        if slots.clone().any(|slot| self.worker.store().is_retired(slot)) {
+        if slots.clone().any(|slot| self.worker.store().retirement().is_retired(slot)) {
             acknowledge(link, call, false);
         } else {
             let bytes: Vec<u8> = slots.flat_map(|slot| self.digest(slot).to_le_bytes()).collect();
@@ -226,7 +226,7 @@ impl PeerServer {
         if !router.view(|view| view.receives_slot_writes(slot, router.me())) {
             return 0;
         }
-        self.worker.store().digest(slot as usize).unwrap_or_default()
+        self.worker.store().replica().digest(slot as usize).unwrap_or_default()
     }
 
     /// Answers the second step: which of the listed items this node wants.

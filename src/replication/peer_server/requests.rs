@@ -104,7 +104,7 @@ impl RequestServer {
 
     /// Whether this node may execute the requests of a call at all.
     fn may_execute(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> bool {
-        if self.worker.store().version_time(now).unix_ms() > message.deadline_ms {
+        if self.worker.store().versions().version_time(now).unix_ms() > message.deadline_ms {
             // If the sender's clock is merely behind, its next attempt is in time.
             respond(link, &Message::Clocks(self.cluster_clock.clocks()));
             return false;
@@ -183,7 +183,7 @@ impl RequestServer {
         if self.stats.slow_log.is_slow(waited)
             && let Some(replica) = sent.slowest_receiver()
         {
-            self.delays.note_replica_wait(self.worker.number(), replica, waited, now);
+            self.delays.record_replica_wait(self.worker.number(), replica, waited, now);
         }
     }
 

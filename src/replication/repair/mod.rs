@@ -19,7 +19,6 @@ mod pass;
 pub(crate) mod purge;
 pub(crate) mod recent_reads;
 pub(crate) mod refill;
-pub(crate) mod slots;
 pub(crate) mod stale_slots;
 pub(crate) mod transfer;
 pub(crate) mod transfer_limit;

@@ -282,8 +282,8 @@ impl Pass {
         let mut lists: BTreeMap<NodeId, (Vec<Entry>, Vec<u8>)> = BTreeMap::new();
         let mut count = 0;
         for _ in 0..SCANS_MAX {
-            let has_more = store.list(&mut self.walk, now, |hash, _, item| {
-                let slot = store.slot(hash);
+            let has_more = store.replica().list(&mut self.walk, now, |hash, _, item| {
+                let slot = store.replica().slot(hash);
                 for part in self.parts.values().filter(|part| part.lists(slot, item)) {
                     let listed = listed(hash, item, now);
                     let bytes = ITEM_BYTES_MIN + item.value_len();
@@ -328,7 +328,7 @@ impl Pass {
         let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
         let store = worker.store();
 
-        let fence = LazyCell::new(|| store.fence(now));
+        let fence = LazyCell::new(|| store.versions().fence(now));
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -348,12 +348,12 @@ impl Pass {
             {
                 *fence
             } else {
-                store.delivered_until(known_at)
+                store.versions().delivered_until(known_at)
             };
             let batch = batches
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(current_until));
-            let added = store.find(entry.hash, now, |key, item| {
+            let added = store.replica().find(entry.hash, now, |key, item| {
                 let copies = worker.copies_of(key, item);
                 let content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)

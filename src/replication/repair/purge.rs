@@ -72,7 +72,7 @@ impl PurgeWalk {
             *self = Self { request, walk: FullWalk::default() };
         }
         purges.steps.fetch_add(1, Ordering::Relaxed);
-        if (0..SCANS_MAX).any(|_| !store.purge(&mut self.walk).more) {
+        if (0..SCANS_MAX).any(|_| !store.retirement().purge(&mut self.walk).more) {
             purges.finished.store(request, Ordering::Release);
         }
         !purges.are_finished()

@@ -51,7 +51,7 @@ impl ReadSharing {
 
     /// Takes the reads since the last call.
     pub fn take_reports(&self) -> ReadReports {
-        let reads = self.store.take_recent_reads();
+        let reads = self.store.read_reports().take_recent_reads();
         if reads.is_empty() {
             return ReadReports::default();
         }
@@ -65,7 +65,7 @@ impl ReadSharing {
                 }
             }
         }
-        let mirrored_here = self.store.take_reported_reads(&self.namespaces.table());
+        let mirrored_here = self.store.read_reports().take_reported_reads(&self.namespaces.table());
         // A long tick takes five short ones.
         ReadReports { by_owner, mirrored_here, are_many: reads.len() > RECENT_READS_MAX / 8 }
     }
@@ -74,7 +74,7 @@ impl ReadSharing {
     /// primary for.
     pub fn mark_as_read(&self, hashes: &[KeyHash], now: Timestamp) -> BTreeMap<NodeId, Vec<u8>> {
         let mut by_primary: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
-        let lacking = self.store.mark_recently_read(hashes, now);
+        let lacking = self.store.read_reports().mark_recently_read(hashes, now);
         let view = self.view.load();
         for hash in lacking {
             if let Some(primary) = view.primary(hash).filter(|&it| it != self.me) {

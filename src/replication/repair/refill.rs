@@ -25,7 +25,7 @@ impl Refills {
         let store = worker.store();
         let now = worker.now();
         let sequence = worker.epoch_sequence();
-        let mut batch = CopyBatch::for_refill(store.fence(now));
+        let mut batch = CopyBatch::for_refill(store.versions().fence(now));
         for &hash in hashes {
             // Only the primary knows that no write below the fence is still on its way.
             if worker.router().primary_for_read(hash) != Primary::Me
@@ -33,7 +33,7 @@ impl Refills {
             {
                 continue;
             }
-            store.find(hash, now, |key, item| {
+            store.replica().find(hash, now, |key, item| {
                 if worker.copies_of(key, item) == Copies::Hot {
                     batch.add_transferred(to, key.bytes(), item, CopyContent::Whole);
                     worker.counters().replicas_refilled.add(1);

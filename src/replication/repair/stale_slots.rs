@@ -3,11 +3,11 @@
 //!
 //! While a node is down, workers mark a slot for every write, without a lock.
 
-use super::slots::{SharedSlotSet, SlotSet};
 use super::transfers::TransferOutcome;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::{Locked, Published};
+use ringcached_sync::{SharedSlotSet, SlotSet};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

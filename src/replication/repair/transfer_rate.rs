@@ -184,7 +184,7 @@ mod tests {
 
     /// Records this many batches with this waiting time.
     fn record(wait_times: &WaitTimes, batches: u64, took_us: u64) {
-        (0..batches).for_each(|_| wait_times.note(Duration::from_micros(took_us), ms(1)));
+        (0..batches).for_each(|_| wait_times.record(Duration::from_micros(took_us), ms(1)));
     }
 
     /// A rate control that knows a usual waiting time of 1 ms.
@@ -271,7 +271,7 @@ mod tests {
         let mut at = ms(1000);
         let mut run = |rate: &mut TransferRate, took_us, rounds| {
             for _ in 0..rounds {
-                (0..100).for_each(|_| wait_times.note(Duration::from_micros(took_us), at));
+                (0..100).for_each(|_| wait_times.record(Duration::from_micros(took_us), at));
                 at += ms(SLOT_TRANSFER_ADJUST_MS);
                 rate.adapt(&wait_times, at);
             }

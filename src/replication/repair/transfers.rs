@@ -1,10 +1,10 @@
 //! The queue of slot transfers, with the scope and the progress of each. The controller adds them on
 //! the control thread, and the transfer thread carries them out.
 
-use super::slots::SlotSet;
 use crate::copies::batch::CopyCall;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
+use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

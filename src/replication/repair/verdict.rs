@@ -47,7 +47,7 @@ pub(crate) fn judge_list(
             })
     };
     let copies_added_at = namespaces.copies_added_at();
-    let is_full = store.is_nearly_full();
+    let is_full = store.replica().is_nearly_full();
     let had_from = repairs.incomplete_below();
     let had_until =
         if worker.router().executes(me) { Version(u64::MAX) } else { repairs.last_own_version() };
@@ -63,7 +63,7 @@ pub(crate) fn judge_list(
         },
         is_periodic: message.is_periodic,
         is_sender_current: !worker.router().is_syncing(from),
-        floor: store.flush_floor(now),
+        floor: store.flushes().flush_floor(now),
         now,
     };
     let mut verdicts = Vec::with_capacity(items.len());
@@ -90,10 +90,14 @@ struct Judge<'a> {
 impl Judge<'_> {
     fn wants(&self, theirs: &ListedItem) -> bool {
         let &ListedItem { hash, version, is_tombstone, .. } = theirs;
-        match self.store.find(hash, self.now, |_, item| listed(hash, item, self.now)) {
+        match self.store.replica().find(hash, self.now, |_, item| listed(hash, item, self.now)) {
             _ if version <= self.floor => false,
             Some(mine) => self.is_older(&mine, theirs),
-            None if version > self.store.forgotten().highest(self.store.slot(hash)) => true,
+            None if version
+                > self.store.replica().forgotten().highest(self.store.replica().slot(hash)) =>
+            {
+                true
+            }
             None => !(self.is_periodic || is_tombstone || (self.may_have_evicted)(theirs)),
         }
     }
@@ -131,11 +135,12 @@ mod tests {
 
         let worker = Worker::new(&parts, 0);
         let key = worker.router().hashed(Key::new(b"key").unwrap());
-        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let body =
+            ReplicatedBody { flags: 0, cas: 1, recache: RecacheState::default(), value: b"v" };
         let expiry = Expiry::after(100, NOW);
         let copied = ReplicatedItem { version: Version(20), expiry, body: Some(body) };
-        parts.store.merge(key, NOW, &copied);
-        let item = parts.store.find(key.hash, NOW, |_, item| listed(key.hash, item, NOW));
+        parts.store.replica().merge(key, NOW, &copied);
+        let item = parts.store.replica().find(key.hash, NOW, |_, item| listed(key.hash, item, NOW));
         (parts, worker, item.unwrap())
     }
 
@@ -169,8 +174,8 @@ mod tests {
     #[test]
     fn a_periodic_check_does_not_push_back_what_was_evicted() {
         let (parts, _, item) = node_with_item();
-        assert!(parts.store.discard(item.hash, item.version));
-        parts.store.forgotten().raise(parts.store.slot(item.hash), Version(30));
+        assert!(parts.store.replica().discard(item.hash, item.version));
+        parts.store.replica().forgotten().raise(parts.store.replica().slot(item.hash), Version(30));
         assert!(wants(&parts, item, false));
         assert!(!wants(&parts, item, true));
         assert!(wants(&parts, ListedItem { version: Version(31), ..item }, true));
@@ -181,12 +186,13 @@ mod tests {
         let (parts, worker, item) = node_with_item();
         let key = worker.router().hashed(Key::new(b"key").unwrap());
         let tombstone = ReplicatedItem { version: Version(24), expiry: Expiry::Never, body: None };
-        parts.store.merge(key, NOW, &tombstone);
-        parts.store.forgotten().raise(parts.store.slot(item.hash), Version(30));
+        parts.store.replica().merge(key, NOW, &tombstone);
+        parts.store.replica().forgotten().raise(parts.store.replica().slot(item.hash), Version(30));
         let version = Version(25);
-        let body = ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: b"v" };
+        let body =
+            ReplicatedBody { flags: 0, cas: 1, recache: RecacheState::default(), value: b"v" };
         let copied = ReplicatedItem { version, body: Some(body), ..tombstone };
         let source = CopySource { current_until: Version(26), has_current_expiry: true };
-        assert_eq!(parts.store.merge_from(key, NOW, &copied, source), MergeOutcome::Late);
+        assert_eq!(parts.store.replica().merge_from(key, NOW, &copied, source), MergeOutcome::Late);
     }
 }

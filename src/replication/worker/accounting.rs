@@ -67,7 +67,10 @@ impl<'a> Accounting<'a> {
             Op::Get(get) => {
                 // As in memcached, a new item is a hit, and a miss of `mg` is never a touch.
                 let is_hit = response.found().is_some();
-                self.count_for_namespace(request.key.bytes(), Counted::read(is_hit));
+                self.count_for_namespace(
+                    request.key.bytes(),
+                    if is_hit { Counted::Hit } else { Counted::Miss },
+                );
                 self.count_read(
                     is_hit,
                     get.touch.is_some() && (is_hit || dialect != Dialect::Meta),
@@ -93,7 +96,9 @@ impl<'a> Accounting<'a> {
         }
         let key = key.bytes();
         self.count_read(value_len.is_some(), false);
-        self.worker.namespaces.count(key, Counted::read(value_len.is_some()));
+        self.worker
+            .namespaces
+            .count(key, if value_len.is_some() { Counted::Hit } else { Counted::Miss });
         self.count_prefix_read(key, value_len.is_some());
         if self.is_watched(Topic::Fetchers) {
             self.report_read(key, value_len);

@@ -12,7 +12,7 @@ use ringcached_protocol::item::{
     Response, Timestamp, reads_only,
 };
 use ringcached_ring::KeyHash;
-use ringcached_store::{CopySource, MergeOutcome, ReadMode, SharedValue, Store, StoredItem};
+use ringcached_store::{CopySource, MergeOutcome, ReadMode, SharedValue, StoredItem, WorkerStore};
 use ringcached_telemetry::{SampledOp, Topic};
 use ringcached_wire::{QueuedChange, Role};
 
@@ -176,7 +176,7 @@ impl<'a> Executor<'a> {
         if !router.receives_writes(placed, router.me()) && router.is_up_to_date(self.now()) {
             return None;
         }
-        let outcome = store.merge_from(key, self.now(), copied, source);
+        let outcome = store.replica().merge_from(key, self.now(), copied, source);
         // A primary gets newer copies from the other side of a partition, or from a failed primary.
         if router.view(|view| view.primary(placed)) == Some(router.me()) {
             self.invalidate_mirrors(key.hash);
@@ -307,7 +307,11 @@ impl<'a> Executor<'a> {
         replaced: Replaced,
     ) -> Option<QueuedChange> {
         let change = change_of(op, outcome, replaced, self.now())?;
-        self.worker.remotes.queue(key.bytes(), change, self.store().version_time(self.now()))
+        self.worker.remotes.queue(
+            key.bytes(),
+            change,
+            self.store().versions().version_time(self.now()),
+        )
     }
 
     #[inline]
@@ -360,7 +364,7 @@ impl<'a> Executor<'a> {
     }
 
     #[inline]
-    fn store(&self) -> &'a Store {
+    fn store(&self) -> &'a WorkerStore {
         &self.worker.store
     }
 }

@@ -6,12 +6,12 @@ pub(crate) mod executor;
 pub(crate) mod replies;
 mod sampling;
 
-use crate::authority::active_batches::ActiveBatches;
 use crate::authority::{Authority, RequestAge};
 use crate::copies::Replicator;
 use crate::copies::batch::{CopyBatch, SentCopies};
 use crate::copies::trust::Trust;
 use crate::mirrors::Mirrors;
+use crate::mirrors::hot::HotMirrors;
 use crate::namespaces::WorkerNamespaces;
 use crate::router::Router;
 use crate::wiring::ReplicationParts;
@@ -23,7 +23,8 @@ use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{PREFETCH_MAX, Store, StoredItem};
+use ringcached_store::{PREFETCH_MAX, StoredItem, WorkerStore};
+use ringcached_sync::ActiveBatches;
 use ringcached_telemetry::{Clock, Counters, Heartbeats, RequestStats, SampledOp, Watchers};
 use ringcached_wire::Execute;
 use std::cell::Cell;
@@ -39,7 +40,8 @@ pub struct Worker {
     number: usize,
     router: Rc<Router>,
     rpc: Rpc,
-    store: Arc<Store>,
+    store: WorkerStore,
+    hot_mirrors: HotMirrors,
     mirrors: Arc<Mirrors>,
     keeps_mirrors: bool,
     namespaces: WorkerNamespaces,
@@ -89,7 +91,8 @@ impl Worker {
                 &parts.buffers,
                 config.deadline_ms,
             ),
-            store: Arc::clone(&parts.store),
+            store: WorkerStore::new(&parts.store, number),
+            hot_mirrors: HotMirrors::new(&parts.mirrors),
             mirrors: Arc::clone(&parts.mirrors),
             keeps_mirrors: config.read_from == ReadFrom::Nearest && config.evicts,
             namespaces: parts.namespaces.for_worker(number),
@@ -167,11 +170,17 @@ impl Worker {
 
     /// This thread's access to the store.
     #[inline]
-    pub fn store(&self) -> &Store {
+    pub fn store(&self) -> &WorkerStore {
         &self.store
     }
 
-    /// This thread's access to the mirrors.
+    /// The mirrors as this thread reads them.
+    #[inline]
+    pub fn hot_mirrors(&self) -> &HotMirrors {
+        &self.hot_mirrors
+    }
+
+    /// The mirrors of the node, to fill or invalidate them.
     #[inline]
     pub fn mirrors(&self) -> &Mirrors {
         &self.mirrors

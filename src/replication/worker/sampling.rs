@@ -1,9 +1,11 @@
 //! Samples requests, to find the hot keys.
 
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_store::Store;
 use ringcached_telemetry::{RequestSample, RequestStats, SampledOp};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 /// Picks some of one worker's requests: about one in a hundred, if the worker is busy.
 #[derive(Debug)]
@@ -13,13 +15,18 @@ pub(super) struct Sampler {
     gap: Cell<u32>,
     /// How many of them are left.
     until_next: Cell<u32>,
-    /// The state of the random numbers that choose the gaps.
-    random: Cell<u32>,
+    /// Chooses the gaps.
+    random: RefCell<SplitMix64>,
 }
 
 impl Sampler {
     pub(super) fn new(worker: usize) -> Self {
-        Self { worker, gap: Cell::new(0), until_next: Cell::new(0), random: Cell::new(1) }
+        Self {
+            worker,
+            gap: Cell::new(0),
+            until_next: Cell::new(0),
+            random: SplitMix64::seed_from_u64(1).into(),
+        }
     }
 
     /// Counts a request, and returns whether it is to be sampled.
@@ -47,12 +54,8 @@ impl Sampler {
         let requests = u64::from(self.gap.get()) + 1;
         let sample = RequestSample { hash, key: key.bytes(), value_len, op, requests };
         let distance = stats.hot_keys[self.worker].add(sample, stats.prefix_delimiter(), now);
-        // Requests may come in a rhythm, so the distances are random (xorshift).
-        let mut random = self.random.get();
-        random ^= random << 13;
-        random ^= random >> 17;
-        random ^= random << 5;
-        self.random.set(random);
+        // Requests may come in a rhythm, so the distances are random.
+        let random = self.random.borrow_mut().next_u32();
         self.gap.set(random % (2 * distance - 1));
         self.until_next.set(self.gap.get());
     }

@@ -247,8 +247,7 @@ impl Stripe {
         let Meta { flags, cas, version, .. } = present.old.meta;
         let version = version.successor();
         self.clock.observe(version);
-        let draft =
-            ItemDraft { flags, expiry, cas: Some(cas), lease: recache, value: NewValue::Kept };
+        let draft = ItemDraft { flags, expiry, cas: Some(cas), recache, value: NewValue::Kept };
         let mut buffer = Vec::new();
         let value = compose(shared, Some(present.place), draft.value, &mut buffer);
         let namespace = self.log.retention().namespace_of(request.key.key, flags);
@@ -380,7 +379,7 @@ impl Stripe {
             expiry,
             flags: draft.flags,
             cas: draft.cas,
-            recache: draft.lease,
+            recache: draft.recache,
             payload: if is_large {
                 Payload::Large { number: 0, len }
             } else {
@@ -596,7 +595,7 @@ impl Stripe {
                     Ordering::Greater => MergeOutcome::Outdated,
                     Ordering::Equal if !source.has_current_expiry => MergeOutcome::Outdated,
                     Ordering::Equal => {
-                        self.merge_metadata(shared, request, present, copied.expiry, body.lease)
+                        self.merge_metadata(shared, request, present, copied.expiry, body.recache)
                     }
                 }
             }
@@ -683,7 +682,7 @@ impl Stripe {
             flags: body.flags,
             expiry: copied.expiry,
             cas: (body.cas != copied.version.0).then_some(body.cas),
-            lease: body.lease,
+            recache: body.recache,
             value: NewValue::Bytes(body.value),
         };
         let item = PreparedItem {

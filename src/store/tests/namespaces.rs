@@ -220,8 +220,12 @@ fn a_namespace_that_refuses_keeps_its_items_and_has_room_again_after_a_flush() {
     assert!(items > 950);
     assert_eq!(tenants.stats("jobs").refused, 1);
 
-    let body =
-        ReplicatedBody { flags: 0, cas: 1, lease: RecacheState::default(), value: &ZEROS[..1000] };
+    let body = ReplicatedBody {
+        flags: 0,
+        cas: 1,
+        recache: RecacheState::default(),
+        value: &ZEROS[..1000],
+    };
     let TestCache { store, now } = &tenants.cache;
     let copy =
         ReplicatedItem { version: Version::end_of(*now), expiry: Expiry::Never, body: Some(body) };

@@ -31,8 +31,12 @@ fn value(random: &mut Random) -> Vec<u8> {
 fn merge(cache: &TestCache, key: &[u8], now: Timestamp, random: &mut Random) {
     let version = Version::end_of(now.after_ms(random.below(100)));
     let value = value(random);
-    let body =
-        ReplicatedBody { flags: 0, cas: version.0, lease: RecacheState::default(), value: &value };
+    let body = ReplicatedBody {
+        flags: 0,
+        cas: version.0,
+        recache: RecacheState::default(),
+        value: &value,
+    };
     let expiry = Expiry::after(random.below(60) as u32, now);
     let copied = ReplicatedItem { version, expiry, body: (random.below(4) > 0).then_some(body) };
     cache.store.replica().merge(HashedKey::new(SEED, Key::new(key).unwrap()), now, &copied);

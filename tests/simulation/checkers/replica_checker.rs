@@ -58,7 +58,9 @@ impl World {
         for (slot, owners) in view.read_table().slots().enumerate() {
             let owners = owners.iter().map(|owner| view.node(owner));
             let digests: Vec<_> = owners
-                .filter_map(|node| Some((up.get(&node)?.0, up[&node].1.parts.store.digest(slot))))
+                .filter_map(|node| {
+                    Some((up.get(&node)?.0, up[&node].1.parts.store.replica().digest(slot)))
+                })
                 .collect();
             if digests.windows(2).any(|pair| pair[0].1 != pair[1].1) {
                 differences.push(format!("digests of slot {slot} differ: {digests:?}"));

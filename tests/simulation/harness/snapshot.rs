@@ -44,12 +44,12 @@ impl World {
         };
         let store = &up.parts.store;
         snapshot.at = Some(now);
-        snapshot.floor = store.flush_floor(now);
-        store.prefix_floors_since(0, &mut |prefix, floor| {
+        snapshot.floor = store.flushes().flush_floor(now);
+        store.flushes().prefix_floors_since(0, &mut |prefix, floor| {
             snapshot.prefix_floors.push((prefix.to_vec(), floor));
         });
         let mut walk = FullWalk::default();
-        while store.list(&mut walk, now, |_, key, found| {
+        while store.replica().list(&mut walk, now, |_, key, found| {
             let meta = found.meta();
             let body = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();
@@ -61,8 +61,9 @@ impl World {
             let expiry = meta.expiry;
             snapshot.items.push(Item { key, version, expiry, body });
         }) {}
-        snapshot.forgotten =
-            (0..store.slots()).map(|slot| store.forgotten().highest(slot)).collect();
+        snapshot.forgotten = (0..store.replica().slots())
+            .map(|slot| store.replica().forgotten().highest(slot))
+            .collect();
         snapshot.namespaces = Some(store.namespaces().into());
         snapshot.epochs = Some(ringcached_wire::encode_epochs(&up.controller.save_epochs()));
         snapshot.outbox =
@@ -86,12 +87,12 @@ impl Snapshot {
         if let Some(table) = &self.namespaces {
             store.set_namespaces(table);
         }
-        store.raise_floor(self.floor);
+        store.flushes().raise_floor(self.floor);
         for (prefix, floor) in &self.prefix_floors {
-            store.raise_prefix_floors(&[(prefix, *floor)]);
+            store.flushes().raise_prefix_floors(&[(prefix, *floor)]);
         }
         for (slot, &version) in (0..).zip(&self.forgotten) {
-            store.forgotten().raise(slot, version);
+            store.replica().forgotten().raise(slot, version);
         }
         for Item { key, version, expiry, body } in &self.items {
             let body = body.as_ref().map(|(flags, cas, recache, value)| ReplicatedBody {
@@ -102,7 +103,7 @@ impl Snapshot {
             });
             let expiry = expiry.by_other_clock(self.at.unwrap_or(now), now);
             let item = ReplicatedItem { version: *version, expiry, body };
-            let _ = store.merge(HashedKey::new(seed, Key::new(key).unwrap()), now, &item);
+            let _ = store.replica().merge(HashedKey::new(seed, Key::new(key).unwrap()), now, &item);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! The nodes, the packets and frames between them, and the clock.
 
-
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::Kind;
 use crate::harness::incompatible_nodes::Incompatibility;
@@ -10,13 +9,15 @@ use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
 use crate::scenarios::transfer_plan::corrupt_plan;
-use ringcached_cluster::{BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds};
+use ringcached_cluster::{
+    BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
+};
 use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
 use ringcached_frontend::Session;
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
-use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
 use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
+use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
@@ -367,6 +368,7 @@ impl World {
             slot_bits: layout.slot_bits,
             node: info.node.0,
             evicts: true,
+            threads: 1 + self.workers,
         };
         let store = Store::new(&config, now);
         let namespaces = self.options.namespaces.clone();
@@ -398,7 +400,7 @@ impl World {
         let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
         let ticks = ticks
             .with_wall_ms(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
-        store.keep_tombstones();
+        store.replica().keep_tombstones();
         let node = NodeParts::new(
             info.node,
             settings,

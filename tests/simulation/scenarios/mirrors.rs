@@ -267,11 +267,15 @@ fn a_read_gets_the_value_if_its_mirror_has_another_one_under_that_version() {
         let store = &parts.store;
         let hash = parts.view.reader().view().hash(b"hot");
         let key = HashedKey { key: Key::new(b"hot").unwrap(), hash };
-        let version = store.find(key.hash, now, |_, item| item.meta().version).unwrap();
-        assert!(store.discard(key.hash, version));
+        let version = store.replica().find(key.hash, now, |_, item| item.meta().version).unwrap();
+        assert!(store.replica().discard(key.hash, version));
         let body =
             ReplicatedBody { flags: 0, cas: 1, recache: RecacheState::default(), value: b"2" };
-        store.merge(key, now, &ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) });
+        store.replica().merge(
+            key,
+            now,
+            &ReplicatedItem { version, expiry: Expiry::Never, body: Some(body) },
+        );
     }
     assert_eq!(ask(&mut world, &mut Client::new(reader), READ), NEW);
 }

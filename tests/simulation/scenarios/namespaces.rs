@@ -47,7 +47,7 @@ fn copies(world: &World) -> usize {
         let Some(up) = &world.nodes[node].up else { return 0 };
         let has_item = |number: &usize| {
             let hash = up.parts.view.reader().view().hash(format!("app:{number}").as_bytes());
-            up.parts.store.find(hash, world.now_at(node), |_, item| item.is_tombstone())
+            up.parts.store.replica().find(hash, world.now_at(node), |_, item| item.is_tombstone())
                 == Some(false)
         };
         (0..KEYS).filter(has_item).count()

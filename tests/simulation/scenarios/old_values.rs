@@ -105,7 +105,7 @@ fn old_copies_on(world: &World, node: usize, keys: Range<usize>) -> usize {
         let hash = up.parts.view.reader().view().hash(key.as_bytes());
         let mut value = Vec::new();
         let now = world.now_at(node);
-        up.parts.store.find(hash, now, |_, item| {
+        up.parts.store.replica().find(hash, now, |_, item| {
             if !item.meta().expiry.has_passed(now) {
                 item.append_value(&mut value);
             }
@@ -979,8 +979,8 @@ fn items_that_arrive_after_a_newer_write_was_evicted_are_sent_again() {
     wait_until(&mut world, "the first items", |world| old_copies_on(world, AWAY, UNCHANGED) > 0);
     // The items from the other nodes are still on their way.
     let store = &world.nodes[AWAY].up.as_ref().unwrap().parts.store;
-    let evicted = store.fence(world.now_at(AWAY));
-    (0..store.slots()).for_each(|slot| store.forgotten().raise(slot, evicted));
+    let evicted = store.versions().fence(world.now_at(AWAY));
+    (0..store.replica().slots()).for_each(|slot| store.replica().forgotten().raise(slot, evicted));
     wait_until_settled(&mut world, 1, "at the end");
     assert_eq!(old_copies(&world, UNCHANGED), 2 * UNCHANGED.len());
 }
@@ -1017,14 +1017,14 @@ fn a_full_node_takes_the_items_that_only_a_stalled_owner_had_during_its_restart(
     let restarted = Arc::clone(&world.nodes[1].up.as_ref().unwrap().parts);
     let store = &restarted.store;
     let value = "x".repeat(1000);
-    for first in (1000..20_000).step_by(100).take_while(|_| !store.is_nearly_full()) {
+    for first in (1000..20_000).step_by(100).take_while(|_| !store.replica().is_nearly_full()) {
         write(&mut world, 1, first..first + 100, |key| {
             format!("set {key} 0 0 1000\r\n{value}\r\n")
         });
     }
-    assert!(store.is_nearly_full() && old_copies_on(&world, 1, UNCHANGED) < before);
+    assert!(store.replica().is_nearly_full() && old_copies_on(&world, 1, UNCHANGED) < before);
     wait_until(&mut world, "the end of the stall", |world| !world.is_stalled(AWAY));
-    let evicted = store.fence(world.now_at(1));
-    (0..store.slots()).for_each(|slot| store.forgotten().raise(slot, evicted));
+    let evicted = store.versions().fence(world.now_at(1));
+    (0..store.replica().slots()).for_each(|slot| store.replica().forgotten().raise(slot, evicted));
     wait_until(&mut world, "the refill", |world| old_copies_on(world, 1, UNCHANGED) == before);
 }

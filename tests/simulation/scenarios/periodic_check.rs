@@ -1,8 +1,6 @@
 //! The periodic check (anti-entropy) makes different copies equal, and restores nothing that an owner
 //! has forgotten.
 
-
-use crate::{FIVE, THREE};
 use crate::harness::client::Client;
 use crate::harness::conditions::Conditions;
 use crate::harness::faults::{Faults, Kind};
@@ -10,7 +8,10 @@ use crate::harness::run::{Plan, advance, ask, run, wait_until_settled};
 use crate::harness::workload::Mix;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
-use ringcached_protocol::item::{Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version};
+use crate::{FIVE, THREE};
+use ringcached_protocol::item::{
+    Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
+};
 
 /// Time for one check.
 const ROUND_MS: u64 = 245_000;
@@ -38,7 +39,7 @@ fn put(world: &World, node: usize, key: &str, age_ms: u64, value: Option<&[u8]>)
     let body = value.map(|value| ReplicatedBody { flags, cas, recache, value });
     let hash = up.parts.view.reader().view().hash(key.as_bytes());
     let item = ReplicatedItem { version, expiry: Expiry::Never, body };
-    let _ = up.parts.store.merge(
+    let _ = up.parts.store.replica().merge(
         HashedKey { hash, key: Key::new(key.as_bytes()).unwrap() },
         now,
         &item,

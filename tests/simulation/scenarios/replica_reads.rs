@@ -86,8 +86,9 @@ fn a_replica_that_lacks_an_item_asks_the_primary() {
     for &replica in &owners(&world, "key")[1..] {
         let parts = &world.nodes[replica].up.as_ref().unwrap().parts;
         let hash = parts.view.reader().view().hash(b"key");
-        let version = parts.store.find(hash, parts.clock.now(), |_, item| item.meta().version);
-        assert!(parts.store.discard(hash, version.unwrap()));
+        let version =
+            parts.store.replica().find(hash, parts.clock.now(), |_, item| item.meta().version);
+        assert!(parts.store.replica().discard(hash, version.unwrap()));
     }
     world.has_delay_spikes = false;
     for node in 0..5 {

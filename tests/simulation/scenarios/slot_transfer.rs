@@ -1,6 +1,5 @@
 //! Slot transfers complete, whatever interrupts them.
 
-
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};

@@ -31,7 +31,8 @@ pub(super) fn prefix(
         return Sequel::Continue;
     };
     // The prefixes that rights name are few, and nobody may keep their owners from flushing them.
-    if !keys.name(&prefix) && !batch.client().worker().store().has_room_to_flush(&prefix) {
+    if !keys.name(&prefix) && !batch.client().worker().store().flushes().has_room_to_flush(&prefix)
+    {
         answer(false, TOO_MANY_PREFIXES, out);
         return Sequel::Continue;
     }

@@ -56,7 +56,7 @@ fn hello(
     if !may_flush(client) {
         return NEEDS_LOGIN;
     }
-    client.front().remotes.note_heartbeat(heartbeat, client.front().cluster_clock.now());
+    client.front().remotes.receive_heartbeat(heartbeat, client.front().cluster_clock.now());
     reply::OK
 }
 
@@ -84,7 +84,7 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
         format.render_failure(failure, out.bytes());
         return Sequel::Continue;
     }
-    if !client.worker().store().has_room_to_flush(&prefix) {
+    if !client.worker().store().flushes().has_room_to_flush(&prefix) {
         answer(false, TOO_MANY_PREFIXES, out);
         return Sequel::Continue;
     }
@@ -110,13 +110,14 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
 /// from any other server from undoing later changes.
 fn import_versions(client: ClientContext<'_>, out: &mut Output) {
     // A node that is alone would otherwise not remember its deletes.
-    client.worker().store().keep_tombstones();
+    client.worker().store().replica().keep_tombstones();
     let now = client.front().cluster_clock.now();
     let floor = client
         .worker()
         .store()
+        .flushes()
         .flush_floor(client.now())
-        .max(client.worker().store().highest_prefix_floor());
+        .max(client.worker().store().flushes().highest_prefix_floor());
     let mut stat =
         |name: &str, version: u64| drop(write!(out.bytes(), "STAT {name} {version}\r\n"));
     stat("now", first_version_after(now).max(floor.successor()).0);

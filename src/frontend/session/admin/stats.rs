@@ -42,8 +42,8 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
 fn detail(client: ClientContext<'_>, action: Option<&[u8]>, out: &mut Output) -> &'static [u8] {
     let prefixes = &client.front().stats.prefixes;
     match action {
-        Some(b"on") => prefixes.enable(true),
-        Some(b"off") => prefixes.enable(false),
+        Some(b"on") => prefixes.enable(),
+        Some(b"off") => prefixes.disable(),
         Some(b"dump") => {
             prefixes.dump(out.bytes());
             return reply::END;
@@ -124,7 +124,11 @@ pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out
                 true
             }
             action @ Some(b"on" | b"off") => {
-                client.front().stats.prefixes.enable(action == Some(b"on"));
+                if action == Some(b"on") {
+                    client.front().stats.prefixes.enable();
+                } else {
+                    client.front().stats.prefixes.disable();
+                }
                 true
             }
             _ => false,

@@ -1,6 +1,7 @@
 //! Small changes to real requests; equal seeds give equal changes.
 
-use ringcached_random::Random;
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::SplitMix64;
 
 /// Words with a meaning in one of the protocols.
 const WORDS: [&[u8]; 34] = [
@@ -41,15 +42,15 @@ const WORDS: [&[u8]; 34] = [
 ];
 
 /// Generates random mutations.
-pub(crate) struct Mutator(Random);
+pub(crate) struct Mutator(SplitMix64);
 
 impl Mutator {
     pub(crate) fn new(seed: u64) -> Self {
-        Self(Random::new(seed))
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     fn below(&mut self, end: usize) -> usize {
-        self.0.below(end)
+        (self.0.next_u64() % end as u64) as usize
     }
 
     /// One to three requests in a row, with a few mutations.
@@ -68,7 +69,7 @@ impl Mutator {
         let end = (at + self.below(9)).min(bytes.len());
         match self.below(6) {
             0 if at < bytes.len() => bytes[at] ^= 1 << self.below(8),
-            1 if at < bytes.len() => bytes[at] = self.0.word() as u8,
+            1 if at < bytes.len() => bytes[at] = self.0.next_u64() as u8,
             2 => drop(bytes.drain(at..end)),
             3 => drop(bytes.splice(at..at, bytes[at..end].to_vec())),
             4 => bytes.truncate(at),

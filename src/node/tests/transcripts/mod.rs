@@ -10,5 +10,5 @@ mod bodies;
 mod classic;
 mod golden;
 mod large;
-mod leases;
 mod meta;
+mod recache;

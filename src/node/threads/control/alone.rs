@@ -51,7 +51,7 @@ impl Standalone {
                 Some(taken) => listener.has_neighbour(taken).await.then_some(taken),
                 None => None,
             };
-            node.replication.journal.begin_unattended(node.replication.store.slots());
+            node.replication.journal.begin_unattended(node.replication.store.replica().slots());
             node.control.drain.set_alone();
             let info = Some(start.info(&config, NodeState::Serving, address, 0));
             node.replication.overviews.set(ClusterOverview { info, ..ClusterOverview::default() });

@@ -325,7 +325,7 @@ impl ControlLoop {
         node: &Arc<NodeParts>,
     ) -> io::Result<Self> {
         // Copies that missed a delete need its tombstone.
-        node.replication.store.keep_tombstones();
+        node.replication.store.replica().keep_tombstones();
         node.control.drain.set_joined();
         let secrets = config.keyring.replacements();
         let layout = config.layout();
@@ -442,7 +442,7 @@ impl ControlLoop {
                 }
                 () = self.journal.awaited() => self.handle_events(),
                 () = sleep_until(tick_at) => {
-                    self.delays.note_timer(tick_at.elapsed(), now());
+                    self.delays.record_timer(tick_at.elapsed(), now());
                     self.tick();
                     tick_at = Instant::now() + TICK_IDLE;
                 }

@@ -1,4 +1,4 @@
-//! Leases for stale and missing items: one reader wins and refreshes the item, the others are told.
+//! Recaching stale and missing items: one reader wins and refreshes the item, the others are told.
 
 use super::client::{Client, transcript};
 
