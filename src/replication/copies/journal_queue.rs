@@ -1,14 +1,14 @@
 //! Takes the keys of writes that some node misses from the workers to the control thread, which has the
 //! journal. Nothing enters it while all nodes are present.
 
-use crate::repair::slots::SharedSlotSet;
+use crossbeam_utils::CachePadded;
 use ringcached_calls::HeldCall;
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_sync::Locked;
+use ringcached_sync::{Locked, SharedSlotSet};
 use std::collections::BTreeSet;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The writes that have yet to be journaled. It cannot grow for long, because workers stop executing
@@ -16,12 +16,17 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub struct JournalQueue {
     slots: SharedSlotSet,
-    writes: Mutex<MissedWrites>,
-    /// Whether there is no control thread yet. It only changes under the lock.
+    /// Keys choose a shard, so that workers rarely meet while a node is down.
+    shards: [CachePadded<Mutex<MissedWrites>>; SHARDS],
+    /// Whether there is no control thread yet. It only changes under the locks of all shards.
     is_unattended: AtomicBool,
+    unattended_bytes: AtomicUsize,
     added: Notify,
     is_awaited: AtomicBool,
 }
+
+/// The control thread visits all of them each time, so there are not many.
+const SHARDS: usize = 16;
 
 /// A node that was started alone keeps this many bytes of changes for a cluster that may find it. That
 /// is a quarter of a million writes, and a cluster finds a restarted node within a second.
@@ -46,23 +51,36 @@ impl JournalQueue {
     /// Journals the writes of a node that was started alone, for as long as there is room. If it has only
     /// restarted, the cluster that finds it has older values.
     pub fn begin_unattended(&self, slots: u32) {
-        let _writes = self.writes.locked();
+        let _shards = self.lock_all();
         self.is_unattended.store(true, Ordering::Relaxed);
         self.slots.add(0..slots);
     }
 
     /// Returns whether any writes were left out for lack of room.
     pub fn end_unattended(&self) -> bool {
-        let _writes = self.writes.locked();
+        let _shards = self.lock_all();
         self.is_unattended.swap(false, Ordering::Relaxed) && self.slots.is_empty()
     }
 
-    fn give_up_if_full(&self, writes: &mut MissedWrites) {
-        let bytes = size_of_val(&writes.keys[..]) + writes.flushed_prefixes.len() * KEY_BYTES_MAX;
-        if bytes >= UNATTENDED_BYTES_MAX && self.is_unattended.load(Ordering::Relaxed) {
-            self.slots.clear();
-            *writes = MissedWrites::default();
+    /// Counts what has just been added.
+    fn give_up_if_full(&self, bytes: usize) {
+        let is_unattended = || self.is_unattended.load(Ordering::Relaxed);
+        if is_unattended()
+            && self.unattended_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
+                >= UNATTENDED_BYTES_MAX
+        {
+            let shards = self.lock_all();
+            if is_unattended() {
+                self.slots.clear();
+                for mut writes in shards {
+                    *writes = MissedWrites::default();
+                }
+            }
         }
+    }
+
+    fn lock_all(&self) -> [MutexGuard<'_, MissedWrites>; SHARDS] {
+        self.shards.each_ref().map(|shard| shard.locked())
     }
 
     /// The slots in which absent nodes may have items. All writes to them have to be added.
@@ -79,12 +97,13 @@ impl JournalQueue {
         call: Option<(NodeId, HeldCall)>,
     ) {
         let is_awaited = call.is_some();
-        let mut writes = self.writes.locked();
+        let mut writes =
+            self.shards[keys.first().map_or(0, |key| key.0 as usize % SHARDS)].locked();
         writes.keys.extend(keys);
         writes.missed_by.extend(missed_by);
         writes.calls.extend(call);
-        self.give_up_if_full(&mut writes);
         drop(writes);
+        self.give_up_if_full(size_of_val(keys));
         if is_awaited {
             self.is_awaited.store(true, Ordering::SeqCst);
             self.added.notify_one();
@@ -94,15 +113,28 @@ impl JournalQueue {
     /// Adds a flush in which this node takes part.
     pub(crate) fn add_flush(&self, prefixes: &[&[u8]]) {
         if !self.slots.is_empty() {
-            let mut writes = self.writes.locked();
-            writes.flushed_prefixes.extend(prefixes.iter().copied().map(Box::from));
-            self.give_up_if_full(&mut writes);
+            let mut writes = self.shards[0].locked();
+            let new = prefixes
+                .iter()
+                .filter(|&&prefix| writes.flushed_prefixes.insert(prefix.into()))
+                .count();
+            drop(writes);
+            self.give_up_if_full(new * KEY_BYTES_MAX);
         }
     }
 
     pub fn take(&self) -> MissedWrites {
         self.is_awaited.store(false, Ordering::SeqCst);
-        std::mem::take(&mut self.writes.locked())
+        let mut all = MissedWrites::default();
+        // All are locked at once, so that no write is taken before one that was added earlier.
+        for mut writes in self.lock_all() {
+            let writes = std::mem::take(&mut *writes);
+            all.keys.extend(writes.keys);
+            all.flushed_prefixes.extend(writes.flushed_prefixes);
+            all.missed_by.extend(writes.missed_by);
+            all.calls.extend(writes.calls);
+        }
+        all
     }
 
     pub fn is_awaited(&self) -> bool {
@@ -118,6 +150,20 @@ impl JournalQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn writes_of_different_keys_share_no_lock_and_are_taken_together() {
+        let queue = JournalQueue::new(64);
+        queue.add(&[KeyHash(1)], Some(NodeId(7)), None);
+        queue.add(&[KeyHash(2)], None, None);
+        assert!(queue.shards.iter().all(|shard| shard.locked().keys.len() <= 1));
+        let writes = queue.take();
+        assert_eq!(
+            (writes.keys, writes.missed_by),
+            (vec![KeyHash(1), KeyHash(2)], vec![NodeId(7)])
+        );
+        assert!(queue.take().keys.is_empty());
+    }
 
     #[test]
     fn an_unattended_queue_admits_that_it_has_run_out_of_room() {

@@ -5,52 +5,84 @@
 use ringcached_calls::HeldCall;
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 /// The holders of read leases. The control thread adds and removes them, and all workers look.
 #[derive(Debug, Default)]
 pub struct Readers {
-    nodes: Published<BTreeSet<NodeId>>,
-    /// The writes that could not be passed on to a reader.
-    waiting: Mutex<BTreeMap<NodeId, Vec<HeldCall>>>,
+    nodes: Published<BTreeMap<NodeId, Arc<WaitingWrites>>>,
 }
+
+/// The writes that could not be passed on to one reader. None once its lease is over.
+type WaitingWrites = Mutex<Option<Vec<HeldCall>>>;
 
 impl Readers {
     pub fn contains(&self, node: NodeId) -> bool {
-        self.nodes.load().contains(&node)
+        self.nodes.load().contains_key(&node)
     }
 
     pub fn any(&self, matches: impl Fn(NodeId) -> bool) -> bool {
-        self.nodes.load().iter().any(|&node| matches(node))
+        self.nodes.load().keys().any(|&node| matches(node))
     }
 
     /// Call it before the node learns of its lease.
     pub fn add(&self, node: NodeId) {
-        self.nodes.update(|nodes| nodes.insert(node));
+        self.nodes.update(|nodes| {
+            _ = nodes.entry(node).or_insert_with(|| Arc::new(Some(Vec::new()).into()))
+        });
     }
 
     /// Notes that a node's lease is over, and ends the calls that have waited for that.
     pub fn remove(&self, node: NodeId) {
-        self.nodes.update(|nodes| nodes.remove(&node));
-        let calls = self.waiting.locked().remove(&node);
+        let waiting = self.nodes.update(|nodes| nodes.remove(&node));
+        let calls = waiting.and_then(|waiting| waiting.locked().take());
         calls.into_iter().flatten().for_each(HeldCall::end);
     }
 
     /// Ends a call as soon as a node has no lease, which may be now.
     pub fn end_with_lease(&self, node: NodeId, call: HeldCall) {
-        // A node may be down for long, and all that time workers should not share a lock.
-        if self.contains(node) {
-            let mut waiting = self.waiting.locked();
-            if self.contains(node) {
-                return waiting.entry(node).or_default().push(call);
-            }
+        if let Some(waiting) = self.nodes.load().get(&node)
+            && let Some(calls) = &mut *waiting.locked()
+        {
+            return calls.push(call);
         }
         call.end();
     }
 
     /// The nodes for the end of whose lease a write is waiting.
     pub fn awaited(&self) -> Vec<NodeId> {
-        self.waiting.locked().keys().copied().collect()
+        let has_calls = |waiting: &WaitingWrites| {
+            waiting.locked().as_ref().is_some_and(|calls| !calls.is_empty())
+        };
+        let nodes = self.nodes.load();
+        nodes.iter().filter(|(_, waiting)| has_calls(waiting)).map(|(&node, _)| node).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_calls::{CallOutcome, Completion};
+
+    #[test]
+    fn a_write_waits_only_for_the_lease_of_the_node_that_it_has_missed() {
+        let readers = Readers::default();
+        let [first, second] = [1, 2].map(NodeId);
+        readers.add(first);
+        readers.add(second);
+        let writes = [1, 2, 3].map(|node| {
+            let completion = Arc::new(Completion::for_all(1));
+            readers.end_with_lease(
+                NodeId(node),
+                HeldCall::new(Arc::clone(&completion), 0, CallOutcome::PeerDown),
+            );
+            completion
+        });
+        let ended = || writes.each_ref().map(|write| write.is_complete());
+        readers.add(first);
+        assert_eq!((ended(), readers.awaited()), ([false, false, true], vec![first, second]));
+        readers.remove(first);
+        assert_eq!((ended(), readers.awaited()), ([true, false, true], vec![second]));
     }
 }

@@ -19,11 +19,15 @@ pub struct Trust {
     from_sequence: Published<BTreeMap<NodeId, Option<u64>>>,
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
-    turned_away: Mutex<BTreeSet<NodeId>>,
+    turned_away: Published<BTreeSet<NodeId>>,
     /// Whether this node hears two others that have lost each other.
     is_bridge: AtomicBool,
-    origins: Mutex<Origins>,
+    /// By slot, because a bridge records the origin of every value.
+    origins: [Mutex<Origins>; ORIGIN_SHARDS],
 }
+
+/// Enough for workers to meet rarely, and few enough to search quickly.
+const ORIGIN_SHARDS: usize = 32;
 
 impl Trust {
     /// The sequence of this node's last reports. Read it before the items that are sent with it.
@@ -43,8 +47,8 @@ impl Trust {
     pub fn admits(&self, node: NodeId, sequence: u64) -> bool {
         let from = self.from_sequence.load().get(&node).copied().flatten();
         let admits = from.is_some_and(|from| sequence >= from);
-        if !admits {
-            self.turned_away.locked().insert(node);
+        if !admits && !self.turned_away.load().contains(&node) {
+            self.turned_away.update(|nodes| nodes.insert(node));
         }
         admits
     }
@@ -64,30 +68,41 @@ impl Trust {
         slot: u32,
         now: Timestamp,
     ) -> bool {
-        self.origins.locked().add(node, slot, now);
+        self.origins[slot as usize % ORIGIN_SHARDS].locked().add(node, slot, now);
         self.admits(node, sequence)
     }
 
     /// See [`Origins::contested_slots`].
     pub fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
-        self.origins.locked().contested_slots(writer, start_of_writes_at(since))
+        let since = start_of_writes_at(since);
+        let mut slots: Vec<u32> = self
+            .origins
+            .iter()
+            .flat_map(|shard| shard.locked().contested_slots(writer, since))
+            .collect();
+        slots.sort_unstable();
+        slots
     }
 
     /// Forgets the origins that no question about this time or a later one needs.
     pub fn trim_origins(&self, since: Timestamp) {
-        self.origins.locked().forget_before(start_of_writes_at(since));
+        for shard in &self.origins {
+            shard.locked().forget_before(start_of_writes_at(since));
+        }
     }
 
     pub fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
-        self.turned_away.locked().iter().copied().any(is_meant)
+        self.turned_away.load().iter().copied().any(is_meant)
     }
 
     /// Takes the nodes whose values were turned away, and would be stored now.
     pub fn take_turned_away(&self) -> Vec<NodeId> {
-        let mut nodes = self.turned_away.locked();
+        let nodes = self.turned_away.load();
         let trusted: Vec<NodeId> =
             nodes.iter().copied().filter(|&node| self.includes(node)).collect();
-        nodes.retain(|node| !trusted.contains(node));
+        if !trusted.is_empty() {
+            self.turned_away.update(|nodes| nodes.retain(|node| !trusted.contains(node)));
+        }
         trusted
     }
 
