@@ -35,6 +35,7 @@ pub enum CallOutcome {
 
 impl CallOutcome {
     /// The replies, if the other node executed the requests.
+    #[must_use]
     pub fn replies(&self) -> Option<&Replies> {
         match self {
             Self::Replied(replies) => Some(replies),
@@ -71,6 +72,7 @@ impl CallSet {
         self.numbers.into_iter().take(self.len.into())
     }
 
+    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -143,6 +145,7 @@ impl Completion {
     }
 
     /// Creates a completion that waits for every call.
+    #[must_use]
     pub fn for_all(calls: usize) -> Self {
         Self::new(std::iter::repeat_n(true, calls))
     }

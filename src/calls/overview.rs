@@ -48,6 +48,7 @@ impl ClusterOverview {
     }
 
     /// The name of a node, this one included. Its ID if the name is unknown.
+    #[must_use]
     pub fn name(&self, node: NodeId) -> String {
         let me = self.info.as_ref().filter(|me| me.node == node);
         me.map_or_else(|| self.members.name(node), |me| me.name.to_string())
@@ -60,6 +61,7 @@ impl ClusterOverview {
     }
 
     /// The current phase of the ring change. A node that serves alone has no ring change.
+    #[must_use]
     pub fn ring_phase(&self) -> Option<RingPhase> {
         self.phase.or_else(|| self.is_alone().then_some(RingPhase::Settled))
     }
@@ -74,10 +76,12 @@ impl ClusterOverview {
 
     /// Whether this node serves alone: no other node has joined it, and it is not configured to
     /// join one.
+    #[must_use]
     pub fn is_alone(&self) -> bool {
         self.is_serving() && self.phase.is_none()
     }
 
+    #[must_use]
     pub fn is_serving(&self) -> bool {
         self.info.as_ref().is_some_and(|info| info.state == NodeState::Serving)
     }
@@ -120,6 +124,7 @@ pub struct InfoVersion {
 }
 
 impl InfoVersion {
+    #[must_use]
     pub fn of(info: &NodeInfo) -> Self {
         Self { generation: info.generation, sequence: info.sequence }
     }

@@ -32,6 +32,7 @@ pub enum Value<'a> {
 }
 
 impl Value<'_> {
+    #[must_use]
     pub fn len(self) -> usize {
         match self {
             Self::Small(bytes) => bytes.len(),

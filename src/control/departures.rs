@@ -95,6 +95,7 @@ impl Departures {
         self.records.values().filter(|record| record.fate == Fate::Died)
     }
 
+    #[must_use]
     pub fn all(&self) -> Vec<Departure> {
         self.records.values().cloned().collect()
     }

@@ -120,6 +120,7 @@ impl DrainHandle {
     }
 
     /// The scope of the requested handover; `None` once it has ended.
+    #[must_use]
     pub fn requested_scope(&self) -> Option<HandOverScope> {
         match *self.0.borrow() {
             DrainState::Requested(scope) => Some(scope),

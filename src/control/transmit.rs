@@ -225,6 +225,7 @@ impl Answers {
     }
 
     /// Whether every receiver has answered, or its call has failed.
+    #[must_use]
     pub fn is_complete(&self) -> bool {
         self.0.is_complete()
     }
@@ -240,6 +241,7 @@ impl Answers {
     }
 
     /// Takes the outcome of the call to the only receiver, if it has ended.
+    #[must_use]
     pub fn take(&self) -> Option<CallOutcome> {
         self.0.take(0)
     }

@@ -27,6 +27,7 @@ pub struct ControlParts {
 
 impl ControlParts {
     /// Builds them for a node that is `configured` like this.
+    #[must_use]
     pub fn new(parts: &ReplicationParts, configured: ClusterSettings) -> Self {
         let departures = Arc::default();
         Self {

@@ -43,6 +43,7 @@ pub struct NodeHost {
 
 impl NodeHost {
     /// For a node whose links are made by the caller.
+    #[must_use]
     pub fn in_cluster(write_ack: WriteAck) -> Self {
         Self { write_ack: Some(write_ack), ..Self::default() }
     }
@@ -144,16 +145,19 @@ impl NodeParts {
     }
 
     /// Creates the worker of the calling thread, which has this number.
+    #[must_use]
     pub fn worker(&self, thread: usize) -> Rc<Worker> {
         Worker::new(&self.replication, thread)
     }
 
     /// Creates a session without a socket, on a worker of its own.
+    #[must_use]
     pub fn session(&self, thread: usize) -> Session {
         Session::new(&self.front_end.on_thread(self.worker(thread)), None)
     }
 
     /// Creates the controller on the calling thread. The `saved` epochs are those of a warm file.
+    #[must_use]
     pub fn controller(
         &self,
         config: ControllerConfig,

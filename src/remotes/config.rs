@@ -111,30 +111,36 @@ impl RemotesConfig {
 
 impl RemoteTarget {
     /// The ID of the region with this name, or of the fleet's server with this address.
+    #[must_use]
     pub fn id_of(name: &[u8]) -> u64 {
         xxh3_64(name)
     }
 
     /// What the nodes of this cluster call it among themselves.
+    #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
+    #[must_use]
     pub fn remote(&self) -> &Remote {
         &self.remote
     }
 
     /// Its address, if it is a server of a fleet.
+    #[must_use]
     pub fn fleet_server(&self) -> Option<&str> {
         self.server.map(|at| &*self.remote.servers[at])
     }
 
     /// The addresses at which it can be reached.
+    #[must_use]
     pub fn servers(&self) -> &[String] {
         self.server.map_or(&self.remote.servers, |at| &self.remote.servers[at..=at])
     }
 
     /// The keys that it is told about.
+    #[must_use]
     pub fn prefixes(&self) -> &KeyPrefixes {
         match &self.remote.kind {
             RemoteKind::Region { prefixes, .. } => prefixes,
@@ -143,6 +149,7 @@ impl RemoteTarget {
     }
 
     /// Whether it is told of a change. No key means all of them.
+    #[must_use]
     pub fn wants(&self, key: Option<&[u8]>, change: KeyChange) -> bool {
         let last = match self.remote.kind {
             RemoteKind::Fleet { .. } => KeyChange::FromRemote,
@@ -160,10 +167,12 @@ impl RemoteTarget {
     }
 
     /// Whether it is told of some writes, but not of all.
+    #[must_use]
     pub fn tells_writes_apart(&self) -> bool {
         self.wants(None, KeyChange::Overwrite) && !self.wants(None, KeyChange::Other)
     }
 
+    #[must_use]
     pub fn read_through(&self) -> Option<Duration> {
         match self.remote.kind {
             RemoteKind::Fleet { read_through } => read_through,

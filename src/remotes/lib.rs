@@ -95,6 +95,7 @@ impl RemotesState {
 }
 
 impl Remotes {
+    #[must_use]
     pub fn new(started: Timestamp) -> Self {
         let outbox = RemoteOutbox::new(started);
         Self {
@@ -411,6 +412,7 @@ impl Drop for LookupMemory<'_> {
 }
 
 /// A version that no write from this time on is below, on any node.
+#[must_use]
 pub fn first_version_after(time: Timestamp) -> Version {
     Version::start_of(time - CLOCK_SLACK)
 }

@@ -33,6 +33,7 @@ struct QueuedLookup {
 
 impl LookupSource {
     /// Spawns a task on the current runtime, which asks the server for as long as the source exists.
+    #[must_use]
     pub fn new(target: u64, server: Arc<RemoteServer>, timeout: Duration) -> Self {
         let (lookups, mut queued) = mpsc::unbounded_channel::<QueuedLookup>();
         tokio::spawn(async move {

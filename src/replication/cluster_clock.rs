@@ -19,11 +19,13 @@ impl ClusterClock {
     }
 
     /// The current time by the clock of versions.
+    #[must_use]
     pub fn now(&self) -> Timestamp {
         self.store.versions().version_time(self.clock.now())
     }
 
     /// The same in milliseconds since 1970.
+    #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.now().unix_ms()
     }
@@ -34,6 +36,7 @@ impl ClusterClock {
     }
 
     /// The clocks that other nodes are told.
+    #[must_use]
     pub fn clocks(&self) -> Clocks {
         Clocks { wall_ms: self.clock.wall_ms(), version_ms: self.unix_ms() }
     }

@@ -302,6 +302,7 @@ pub fn encode_floors_since(store: &Store, flushes: u64) -> Vec<u8> {
 }
 
 /// Reads a list of floors. Returns none if no valid clock or key can have led to one of them.
+#[must_use]
 pub fn decode_floors(list: &[u8]) -> Option<Vec<(&[u8], Version)>> {
     PrefixFlush::read_list(list)
         .map(|PrefixFlush { prefix, floor }| {

@@ -192,6 +192,7 @@ impl WorkerNamespaces {
 }
 
 /// Stands for a list in the settings that nodes compare.
+#[must_use]
 pub fn fingerprint(list: &NamespaceList) -> u64 {
     let text = list.to_string();
     if text.is_empty() { 0 } else { xxh3_64(text.as_bytes()) }

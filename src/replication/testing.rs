@@ -30,6 +30,7 @@ pub fn clock_at(clock_ms: &Arc<AtomicU64>) -> Clock {
 }
 
 /// Like [`parts_of`], with any clock.
+#[must_use]
 pub fn parts_with_clock(nodes: &[NodeId], clock: Clock) -> Arc<ReplicationParts> {
     let (store, view) = store_and_view(nodes);
     let threads = Threads::with_workers(4);
@@ -85,6 +86,7 @@ impl Inspector for NoReports {
 }
 
 /// The info of a node that serves.
+#[must_use]
 pub fn info(node: NodeId) -> NodeInfo {
     let address = "127.0.0.1:1".parse().unwrap();
     NodeInfo {

@@ -63,27 +63,32 @@ impl Clock {
 
     /// The time for deadlines, leases and expiry.
     #[inline]
+    #[must_use]
     pub fn now(&self) -> Timestamp {
         (self.now)()
     }
 
     /// How long the node has been running. It measures durations, more finely than [`Clock::now`].
     #[inline]
+    #[must_use]
     pub fn elapsed(&self) -> Duration {
         (self.elapsed)()
     }
 
     /// The machine's wall clock in milliseconds since 1970. It may be wrong, so it decides nothing.
+    #[must_use]
     pub fn wall_ms(&self) -> u64 {
         (self.wall_ms)()
     }
 
     /// When the node started.
+    #[must_use]
     pub fn started(&self) -> Timestamp {
         self.started
     }
 
     /// Seconds since the node started.
+    #[must_use]
     pub fn uptime_s(&self, now: Timestamp) -> u32 {
         now.unix_s().saturating_sub(self.started.unix_s())
     }
@@ -96,6 +101,7 @@ impl fmt::Debug for Clock {
 }
 
 /// The current time: the wall clock at the start plus the time that has passed since.
+#[must_use]
 pub fn now() -> Timestamp {
     let (_, unix_ms) = *START;
     Timestamp::from_unix_ms(unix_ms + elapsed().as_millis() as u64)

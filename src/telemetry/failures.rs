@@ -10,6 +10,7 @@ use std::time::Duration;
 pub struct FailureTotals(Vec<FailureReport>);
 
 impl FailureTotals {
+    #[must_use]
     pub fn new(clients: &Sums, connections: &ConnectionCount, uptime: Duration) -> Self {
         let of_connections = [
             (FailureReason::ConnectionLimit, connections.rejected),
@@ -48,6 +49,7 @@ impl FailureTotals {
 }
 
 /// The number of failed requests for each reason.
+#[must_use]
 pub fn failed_requests(clients: &Sums) -> [(FailureReason, u64); 11] {
     [
         (FailureReason::OwnersDown, clients.requests_without_owner),

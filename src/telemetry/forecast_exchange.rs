@@ -67,6 +67,7 @@ impl ForecastExchange {
 }
 
 impl SampleBatch {
+    #[must_use]
     pub fn to_message(&self) -> SampledAccesses<'_> {
         SampledAccesses {
             zero_bits: self.rate.zero_bits(),

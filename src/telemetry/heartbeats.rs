@@ -41,6 +41,7 @@ impl Heartbeats {
     }
 
     /// The longest time for which one of these threads has not beaten.
+    #[must_use]
     pub fn longest_silence(&self, threads: Range<usize>, now: Timestamp) -> Duration {
         let last = self.last().filter(|(thread, _)| threads.contains(thread));
         last.map(|(_, at)| now.since(at)).max().unwrap_or_default()
@@ -55,6 +56,7 @@ impl Heartbeats {
 
     /// When a thread was last marked as stuck; the start of time if it never was.
     #[inline]
+    #[must_use]
     pub fn found_stuck_at(&self, thread: usize) -> Timestamp {
         Timestamp::from_unix_ms(self.found_stuck_ms[thread].load(Ordering::Acquire))
     }

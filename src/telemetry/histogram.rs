@@ -29,15 +29,18 @@ impl<const N: usize> Histogram<N> {
 
 impl<const N: usize> BucketCounts<N> {
     /// The counts since an earlier reading.
+    #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self(array::from_fn(|number| self.0[number].saturating_sub(earlier.0[number])))
     }
 
     /// The counts of both histograms.
+    #[must_use]
     pub fn and(&self, other: &Self) -> Self {
         Self(array::from_fn(|number| self.0[number] + other.0[number]))
     }
 
+    #[must_use]
     pub fn total(&self) -> u64 {
         self.0.iter().sum()
     }

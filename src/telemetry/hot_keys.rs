@@ -58,6 +58,7 @@ pub enum SampledOp {
 }
 
 impl SampledOp {
+    #[must_use]
     pub fn of(op: &Op<'_>) -> Self {
         match op {
             Op::Get(_) => Self::Read,

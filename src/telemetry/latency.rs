@@ -39,16 +39,19 @@ impl RequestCounts {
     }
 
     /// The requests since an earlier count.
+    #[must_use]
     pub fn since(self, earlier: Self) -> Self {
         Self(array::from_fn(|command| self.0[command].wrapping_sub(earlier.0[command])))
     }
 
     /// The number of all requests.
+    #[must_use]
     pub fn total(self) -> u64 {
         self.0.iter().sum()
     }
 
     /// The requests of both counts.
+    #[must_use]
     pub fn and(self, others: Self) -> Self {
         Self(array::from_fn(|command| self.0[command] + others.0[command]))
     }
@@ -100,6 +103,7 @@ impl RequestPath {
     pub const ALL: [Self; 2] = [Self::Local, Self::Remote];
 
     /// The name in metrics.
+    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Local => "local",
@@ -162,17 +166,20 @@ impl LatencySum {
     }
 
     /// The requests since an earlier sum.
+    #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let buckets = self.buckets.since(&earlier.buckets);
         Self { buckets, total: self.total.saturating_sub(earlier.total) }
     }
 
     /// The latency that this share of the requests did not exceed; zero without requests.
+    #[must_use]
     pub fn quantile(&self, share: f64) -> Duration {
         Duration::from_secs_f64(latency_quantile(&self.buckets.0, share).unwrap_or_default())
     }
 
     /// The number of requests.
+    #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.total()
     }

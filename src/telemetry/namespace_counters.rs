@@ -45,6 +45,7 @@ pub struct NamespaceTotals {
 
 impl NamespaceTotals {
     /// The counts since an earlier reading, with the present sizes.
+    #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             hits: self.hits.saturating_sub(earlier.hits),

@@ -64,6 +64,7 @@ impl PrefixLoads {
     }
 
     /// See [`PrefixLoad::heaviest`].
+    #[must_use]
     pub fn heaviest(&self, now: Timestamp) -> Vec<PrefixLoad> {
         let recent = self.seconds.iter().filter(|second| second.is_recent(now));
         PrefixLoad::heaviest(recent.flat_map(|second| second.loads.values()))

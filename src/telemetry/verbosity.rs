@@ -13,6 +13,7 @@ pub struct Verbosity {
 
 impl Verbosity {
     /// Without a `log`, the level is only remembered.
+    #[must_use]
     pub fn new(level: u8, log: Option<Arc<Log>>) -> Self {
         Self { level: AtomicU8::new(level), log }
     }

@@ -26,11 +26,13 @@ pub type WaitHistogram = BucketCounts<CLASSES>;
 
 impl WaitHistogram {
     /// The number of batches that certainly waited longer than `us` microseconds.
+    #[must_use]
     pub fn longer_than(&self, us: u64) -> u64 {
         self.0.iter().skip(class_of(us) + 1).sum()
     }
 
     /// The 99th percentile in microseconds.
+    #[must_use]
     pub fn p99_us(&self) -> u64 {
         let rest = self.total() / 100;
         let mut longer = 0;

@@ -36,6 +36,7 @@ pub struct TelemetryParts {
 
 impl TelemetryParts {
     /// Creates the instruments for these threads.
+    #[must_use]
     pub fn new(threads: Threads, config: TelemetryConfig) -> Self {
         Self {
             stats: Arc::new(RequestStats::new(threads.count(), config)),

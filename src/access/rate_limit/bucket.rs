@@ -20,11 +20,13 @@ pub struct FullAt(pub(crate) u64);
 
 impl FullAt {
     /// The time until the bucket is full.
+    #[must_use]
     pub fn lacks_ns(self, now_ns: u64) -> u64 {
         self.0.saturating_sub(now_ns)
     }
 
     /// The bucket without the tokens that it gains in `cost_ns`. Its level may fall below empty.
+    #[must_use]
     pub fn spend(self, cost_ns: u64, now_ns: u64) -> Self {
         Self(self.0.max(now_ns).saturating_add(cost_ns))
     }

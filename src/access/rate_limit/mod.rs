@@ -87,6 +87,7 @@ pub struct Allowance {
 }
 
 impl RateLimits {
+    #[must_use]
     pub fn new(requests_per_s: RequestsPerS) -> Self {
         let limits = Self::default();
         if requests_per_s != RequestsPerS::default() {
@@ -124,6 +125,7 @@ impl RateLimits {
 
 impl Allowance {
     /// Whether no limit applies.
+    #[must_use]
     pub fn is_unlimited(&self) -> bool {
         self.client.is_none() && self.user.is_none() && self.node.is_none()
     }

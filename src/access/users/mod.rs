@@ -127,12 +127,14 @@ impl Users {
 
     /// A number that changes whenever the users do.
     #[inline]
+    #[must_use]
     pub fn version(&self) -> u64 {
         self.0.version.load(Ordering::Acquire)
     }
 
     /// Logs in by name and password. Only the first login of a user with a hashed password has to
     /// wait for its check, and failed ones.
+    #[must_use]
     pub fn log_in(&self, name: &[u8], password: &[u8], from: &ClientAddress) -> LoginResult {
         let list = self.0.list.load();
         let named = list.iter().find(|active| active.has_hash() && *active.user.name == *name);
@@ -172,6 +174,7 @@ impl Users {
 
     /// The user of a client that shows a certificate with these names, and else the default user, if
     /// there is one.
+    #[must_use]
     pub fn without_password(&self, names: &[String]) -> Option<Arc<ActiveUser>> {
         let list = self.0.list.load();
         let find = |name: &str| {

@@ -79,6 +79,7 @@ impl Rights {
         Self { commands: CommandGroups::of(&CommandGroup::ALL), keys: KeyPrefixes(None) };
 
     /// The rights of an application that has these keys to itself.
+    #[must_use]
     pub fn of_application(keys: KeyPrefixes) -> Self {
         let commands = [CommandGroup::Read, CommandGroup::Write, CommandGroup::Stats];
         Self { commands: CommandGroups::of(&commands), keys }
@@ -129,6 +130,7 @@ impl KeyPrefixes {
     }
 
     /// Whether this is one of the prefixes.
+    #[must_use]
     pub fn name(&self, prefix: &[u8]) -> bool {
         self.iter().any(|own| own == prefix)
     }

@@ -59,6 +59,7 @@ impl RiskAssessor {
     }
 
     /// Assesses the stop of this node.
+    #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
         let id = self.me;
         let mut reader = self.view.reader();

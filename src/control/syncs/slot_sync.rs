@@ -174,7 +174,7 @@ impl SlotSync {
                 ComparisonState::UnderWay => return true,
                 ComparisonState::Over(scope) => self.repairs.transfers.request(to, scope),
                 ComparisonState::Lost => {
-                    self.repairs.stale.end_sync(to, TransferOutcome::Lost, now)
+                    self.repairs.stale.end_sync(to, TransferOutcome::Lost, now);
                 }
             }
             false

@@ -142,7 +142,7 @@ impl<'a> RequestBatch<'a> {
     ) {
         match primary {
             _ if self.has_deferred(request.key.hash) => {
-                self.defer(request, placed, format, shared, out)
+                self.defer(request, placed, format, shared, out);
             }
             Primary::Me
                 if self.client.front().remotes.reads_through() && self.lacks_item(request) =>

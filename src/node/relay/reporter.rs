@@ -28,6 +28,7 @@ pub struct OutboxReporter {
 
 impl OutboxReporter {
     /// Creates the reporter of a node.
+    #[must_use]
     pub fn new(node: &NodeParts) -> Self {
         Self {
             me: node.replication.me,

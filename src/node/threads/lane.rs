@@ -74,7 +74,7 @@ impl LaneHandler {
         match served {
             Ok(Served::Done) => {}
             Ok(Served::LeftToController) => {
-                link.end("it sent a cluster message on a link that is only for requests")
+                link.end("it sent a cluster message on a link that is only for requests");
             }
             Err(InvalidMessage) => link.end("it sent an invalid message"),
         }

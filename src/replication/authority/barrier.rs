@@ -23,6 +23,7 @@ impl WorkInFlight {
 
     /// Waits for the batches in progress and the copies that they sent, to one node or to all. Call
     /// it after the new view is published.
+    #[must_use]
     pub fn barrier(&self, to: Option<NodeId>) -> Barrier {
         Barrier {
             work: self.clone(),
@@ -35,6 +36,7 @@ impl WorkInFlight {
 
     /// Waits for the batches in progress, and for the copies and forwarded requests that they sent
     /// to this node. Call it after the new view is published.
+    #[must_use]
     pub fn barrier_with_requests(&self, to: NodeId) -> Barrier {
         Barrier { includes_requests: true, ..self.barrier(Some(to)) }
     }

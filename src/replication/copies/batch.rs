@@ -361,6 +361,7 @@ impl SentCopies {
     }
 
     /// The bytes that the links hold until the copies are sent.
+    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -371,12 +372,14 @@ impl SentCopies {
     }
 
     /// The owners that lack these copies, because they are down.
+    #[must_use]
     pub fn left_out(&self) -> Vec<NodeId> {
         let down = self.receivers().filter(|&(call, _)| self.completion.found_peer_down(call));
         down.map(|(_, node)| node).collect()
     }
 
     /// A node that has not answered yet, or else the one that answered last.
+    #[must_use]
     pub fn slowest_receiver(&self) -> Option<NodeId> {
         let open = self.receivers().map(|(call, _)| call).find(|&it| self.completion.is_open(it));
         open.or_else(|| self.completion.last_ended()).map(|call| self.receivers[usize::from(call)])

@@ -18,6 +18,7 @@ pub struct Readers {
 type WaitingWrites = Mutex<Option<Vec<HeldCall>>>;
 
 impl Readers {
+    #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         self.nodes.load().contains_key(&node)
     }
@@ -29,7 +30,7 @@ impl Readers {
     /// Call it before the node learns of its lease.
     pub fn add(&self, node: NodeId) {
         self.nodes.update(|nodes| {
-            _ = nodes.entry(node).or_insert_with(|| Arc::new(Some(Vec::new()).into()))
+            _ = nodes.entry(node).or_insert_with(|| Arc::new(Some(Vec::new()).into()));
         });
     }
 
@@ -51,6 +52,7 @@ impl Readers {
     }
 
     /// The nodes for the end of whose lease a write is waiting.
+    #[must_use]
     pub fn awaited(&self) -> Vec<NodeId> {
         let has_calls = |waiting: &WaitingWrites| {
             waiting.locked().as_ref().is_some_and(|calls| !calls.is_empty())

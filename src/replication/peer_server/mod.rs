@@ -118,7 +118,7 @@ impl PeerServer {
                 acknowledge(link, call, true);
             }
             &Message::CompareDigests(CompareDigests { call, slots }) => {
-                self.send_digests(link, call, slots)?
+                self.send_digests(link, call, slots)?;
             }
             Message::CompareItems(list) => self.judge_items(link, list, now)?,
             &Message::Flush(flush) => self.flush(link, flush),
@@ -136,7 +136,7 @@ impl PeerServer {
                 }
             }
             &Message::Refill(reads) => {
-                self.refills.send(&self.worker, link.node(), &hashes_of(reads)?)
+                self.refills.send(&self.worker, link.node(), &hashes_of(reads)?);
             }
             &Message::Namespaces(notice) => self.exchange_namespaces(link, notice)?,
             Message::OutboxReport(report) => {

@@ -50,6 +50,7 @@ impl ReadSharing {
     }
 
     /// Takes the reads since the last call.
+    #[must_use]
     pub fn take_reports(&self) -> ReadReports {
         let reads = self.store.read_reports().take_recent_reads();
         if reads.is_empty() {
@@ -72,6 +73,7 @@ impl ReadSharing {
 
     /// Counts reads of items that this node's store has not served. Returns the encoded hashes to ask each
     /// primary for.
+    #[must_use]
     pub fn mark_as_read(&self, hashes: &[KeyHash], now: Timestamp) -> BTreeMap<NodeId, Vec<u8>> {
         let mut by_primary: BTreeMap<NodeId, Vec<u8>> = BTreeMap::new();
         let lacking = self.store.read_reports().mark_recently_read(hashes, now);

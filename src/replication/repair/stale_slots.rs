@@ -159,6 +159,7 @@ impl StaleSlots {
     }
 
     /// Whether a node has missed a write that it has not been sent since.
+    #[must_use]
     pub fn has_missed(&self, node: NodeId) -> bool {
         let has_missed = |copies: &StaleCopies| {
             copies.marks().iter().any(|it| !it.missed.is_empty())
@@ -168,6 +169,7 @@ impl StaleSlots {
     }
 
     /// Takes all marks of a node for a sync. No other sync of the node may be in progress.
+    #[must_use]
     pub fn begin_sync(&self, node: NodeId) -> Marks {
         let begin = |copies: &StaleCopies| {
             copies.attempts.locked().is_running = true;
@@ -209,27 +211,32 @@ impl StaleSlots {
     }
 
     /// Whether a node has everything that this one has for it, or keeps refusing the rest.
+    #[must_use]
     pub fn is_synced(&self, node: NodeId) -> bool {
         self.look(node, |copies| copies.is_clean() || copies.attempts().are_refused())
             .unwrap_or(true)
     }
 
     /// Whether no node has stale slots.
+    #[must_use]
     pub fn are_all_synced(&self) -> bool {
         self.copies.load().values().all(|copies| copies.is_clean())
     }
 
     #[cfg(test)]
+    #[must_use]
     pub fn has(&self, node: NodeId, slot: u32) -> bool {
         self.look(node, |copies| copies.snapshot().slots.contains(slot)).unwrap_or(false)
     }
 
     /// The nodes that have had stale slots, and have not been forgotten since.
+    #[must_use]
     pub fn nodes(&self) -> Vec<NodeId> {
         self.copies.load().keys().copied().collect()
     }
 
     /// All stale slots by node, including those of syncs in progress.
+    #[must_use]
     pub fn lacking(&self) -> BTreeMap<NodeId, SlotSet> {
         let all = self.copies.load();
         let stale = all.iter().filter(|(_, copies)| !copies.is_clean());
@@ -237,6 +244,7 @@ impl StaleSlots {
     }
 
     /// The nodes whose sync may begin.
+    #[must_use]
     pub fn due(&self, now: Timestamp) -> Vec<NodeId> {
         let is_due = |copies: &StaleCopies| {
             let SyncAttempts { is_running, retry_at, .. } = copies.attempts();

@@ -62,6 +62,7 @@ pub struct TransferProgress {
 }
 
 impl TransferProgress {
+    #[must_use]
     pub fn new(to: NodeId, slots: u32) -> Self {
         Self { to, slots, share_done: 0.0, items: 0, bytes: 0, bytes_per_s: 0, left_s: None }
     }
@@ -226,6 +227,7 @@ pub struct SyncScope {
 
 impl SyncScope {
     /// Stale slots that were not compared.
+    #[must_use]
     pub fn all_of(slots: SlotSet) -> Self {
         Self { differing: slots.clone(), slots, ..Self::default() }
     }

@@ -32,6 +32,7 @@ pub enum Dialect {
 
 impl Dialect {
     #[inline]
+    #[must_use]
     pub fn of(format: &ReplyFormat<'_>) -> Self {
         match format {
             ReplyFormat::Value(_) | ReplyFormat::Line { .. } => Self::Classic,
@@ -288,6 +289,7 @@ impl<'a> Accounting<'a> {
     /// Promises to announce the next change of an item that a client wants to keep a copy of. Only
     /// the node that the client has asked can: it watches that one.
     #[cold]
+    #[must_use]
     pub fn track_read(&self, key: &[u8]) -> bool {
         self.connection.is_some() && self.worker.watch.track_read(key)
     }

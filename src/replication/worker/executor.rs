@@ -50,6 +50,7 @@ impl<'a> Executor<'a> {
 
     /// Sends the copies of all requests, if they have any.
     #[inline]
+    #[must_use]
     pub fn finish(mut self) -> Option<SentCopies> {
         self.send_copies()
     }
@@ -61,6 +62,7 @@ impl<'a> Executor<'a> {
     }
 
     /// Whether there is anything to send.
+    #[must_use]
     pub fn has_copies(&self) -> bool {
         self.copies.as_ref().is_some_and(|copies| !copies.is_empty())
     }

@@ -74,6 +74,7 @@ struct CurrentBatch {
 
 impl Worker {
     /// Creates the worker of the thread with this [number](ringcached_telemetry::Threads).
+    #[must_use]
     pub fn new(parts: &ReplicationParts, number: usize) -> Rc<Self> {
         let config = &parts.config;
         Rc::new(Self {

@@ -65,7 +65,7 @@ fn expect(
 fn a_healthy_cluster_has_no_notices() {
     assert_eq!(expect(Healthy, &[], |_| ()), [MemberState::Serving; 3]);
     expect(Healthy, &[], |cluster| {
-        cluster.members.iter_mut().for_each(|member| member.zone = Some("x".into()))
+        cluster.members.iter_mut().for_each(|member| member.zone = Some("x".into()));
     });
     expect(Healthy, &[], |cluster| {
         cluster.copies = 1;
@@ -412,7 +412,7 @@ fn trouble_with_the_traffic_leaves_the_cluster_healthy() {
         report(cluster, 0).misses.evicted_per_s = 100.0;
     });
     expect(Healthy, &["1% of requests take longer than 80 ms"], |cluster| {
-        cluster.traffic.p99_s = Some(0.08)
+        cluster.traffic.p99_s = Some(0.08);
     });
     expect(Healthy, &[], |cluster| {
         cluster.traffic.p99_s = Some(0.08);
@@ -478,7 +478,7 @@ fn chores_leave_the_cluster_healthy() {
         cluster.members[1].clock_ahead_s = Some(-3.0);
     });
     expect(Healthy, &["rebalancing is paused on a"], |cluster| {
-        report(cluster, 0).transfers_paused = true
+        report(cluster, 0).transfers_paused = true;
     });
     expect(
         Healthy,
