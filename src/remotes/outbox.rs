@@ -8,12 +8,12 @@
 //! A node that stops hands its entries over to other nodes, its heirs. Without heirs, it keeps them in
 //! its warm file. Its last report says which it was, so nobody has to guess.
 
-use super::staging::OutboxStaging;
 use crate::backlog::{Backlog, Invalidation};
 use crate::config::{RemoteTarget, RemotesConfig};
 use crate::history::OutboxHistory;
 use crate::inbound::{Inbound, StaleReason};
 use crate::peer_outbox::{PeerOutbox, flush_from};
+use crate::staging::OutboxStaging;
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
@@ -141,11 +141,11 @@ impl RemoteOutbox {
         }
     }
 
-    pub(super) fn staging(&self) -> &Arc<OutboxStaging> {
+    pub(crate) fn staging(&self) -> &Arc<OutboxStaging> {
         &self.staging
     }
 
-    pub(super) fn last_number(&self) -> u64 {
+    pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }
 
@@ -178,7 +178,7 @@ impl RemoteOutbox {
     }
 
     /// Queues a change of all keys for the targets that want it.
-    pub(super) fn push_flush(&mut self, change: KeyChange, now: Timestamp) {
+    pub(crate) fn push_flush(&mut self, change: KeyChange, now: Timestamp) {
         if self.targets().any(|target| target.wants(None, change)) {
             let number = self.next_number();
             self.enqueue(&Invalidation { number, made: now, change, key: None });

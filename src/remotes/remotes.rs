@@ -1,0 +1,549 @@
+//! The state that all threads share. Workers stage their changes for the outbox without taking its
+//! lock, and never wait for a remote unless they look up a miss there.
+
+use crate::backlog::Invalidation;
+use crate::config::{RemoteTarget, RemotesConfig};
+use crate::lookup::LookupSource;
+use crate::outbox::{ClusterFacts, ClusterProgress, OutboxEvent, RemoteOutbox};
+use crate::staging::{OutboxStaging, STAGED_HIGH, STAGED_MAX};
+use crossbeam_utils::CachePadded;
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::memcache::text::RegionHeartbeat;
+use ringcached_report::RemoteReport;
+use ringcached_ring::NodeId;
+use ringcached_sync::{Locked, Published};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// A write gets its version a moment before it is queued, and the clocks of nodes differ a little.
+const CLOCK_SLACK: Duration = Duration::from_secs(1);
+
+/// The memory for values that were looked up, and are not stored yet.
+const LOOKUP_BYTES_MAX: usize = 256 << 20;
+
+/// The remotes of this node. All times are by the cluster's clock of versions.
+#[derive(Debug)]
+pub struct Remotes {
+    has_targets: AtomicBool,
+    tells_writes_apart: AtomicBool,
+    reads_through: AtomicBool,
+    staging: Arc<OutboxStaging>,
+    /// Requests for keys do not take this lock.
+    state: CachePadded<Mutex<RemotesState>>,
+    /// Wakes [`Self::keep_collecting`].
+    collection_due: Notify,
+    /// Whether the next change has to wake the senders.
+    may_sender_wait: CachePadded<AtomicBool>,
+    /// Wakes the senders.
+    queued: Notify,
+    /// Has the other nodes told of the outbox at once.
+    report_due: Notify,
+    sources: Published<Vec<Arc<LookupSource>>>,
+    lookup_progress: Published<LookupProgress>,
+    lookup_bytes: CachePadded<AtomicUsize>,
+}
+
+/// How far the servers that answer lookups had got at one moment.
+#[derive(Debug, Default)]
+struct LookupProgress {
+    at: Timestamp,
+    /// This node's last change before that moment.
+    last_number: u64,
+    /// For each target, the time of the oldest change that it may lack, apart from later ones here.
+    current_until: BTreeMap<u64, Timestamp>,
+}
+
+#[derive(Debug)]
+struct RemotesState {
+    outbox: RemoteOutbox,
+    region: Option<String>,
+    /// When a delayed `flush_all` takes effect.
+    flush_at: Option<Timestamp>,
+    /// What has happened since the last tick.
+    events: Vec<OutboxEvent>,
+}
+
+impl RemotesState {
+    fn queue_due_flush(&mut self, now: Timestamp) {
+        if self.flush_at.take_if(|at| *at <= now).is_some() {
+            self.outbox.push_flush(KeyChange::Delete, now);
+        }
+    }
+}
+
+impl Remotes {
+    #[must_use]
+    pub fn new(started: Timestamp) -> Self {
+        let outbox = RemoteOutbox::new(started);
+        Self {
+            has_targets: AtomicBool::new(false),
+            tells_writes_apart: AtomicBool::new(false),
+            reads_through: AtomicBool::new(false),
+            staging: Arc::clone(outbox.staging()),
+            state: CachePadded::new(Mutex::new(RemotesState {
+                outbox,
+                region: None,
+                flush_at: None,
+                events: Vec::new(),
+            })),
+            collection_due: Notify::new(),
+            may_sender_wait: CachePadded::default(),
+            queued: Notify::new(),
+            report_due: Notify::new(),
+            sources: Published::default(),
+            lookup_progress: Published::default(),
+            lookup_bytes: CachePadded::default(),
+        }
+    }
+
+    /// Locks the state, and brings the outbox up to date.
+    fn state(&self) -> MutexGuard<'_, RemotesState> {
+        let mut state = self.state.locked();
+        state.outbox.collect();
+        state
+    }
+
+    /// Replaces the remotes. Those that stay keep their backlog.
+    pub fn configure(&self, config: &RemotesConfig, now: Timestamp) {
+        let mut state = self.state();
+        state.outbox.configure(config, now);
+        state.region.clone_from(&config.region);
+        self.publish_progress(&state.outbox, now);
+        let set = |flag: &AtomicBool, is_meant: fn(&RemoteTarget) -> bool| {
+            flag.store(state.outbox.targets().any(is_meant), Ordering::Release);
+        };
+        set(&self.has_targets, |_| true);
+        set(&self.tells_writes_apart, RemoteTarget::tells_writes_apart);
+        set(&self.reads_through, |target| target.read_through().is_some());
+    }
+
+    #[inline]
+    pub fn has_targets(&self) -> bool {
+        self.has_targets.load(Ordering::Relaxed)
+    }
+
+    /// Whether it matters what a write replaces.
+    #[inline]
+    pub fn tells_writes_apart(&self) -> bool {
+        self.tells_writes_apart.load(Ordering::Relaxed)
+    }
+
+    /// Whether keys without an item are looked up in a fleet.
+    #[inline]
+    pub fn reads_through(&self) -> bool {
+        self.reads_through.load(Ordering::Relaxed)
+    }
+
+    pub fn targets(&self) -> Vec<RemoteTarget> {
+        self.state().outbox.targets().cloned().collect()
+    }
+
+    /// The name of this region.
+    pub fn region(&self) -> Option<String> {
+        self.state().region.clone()
+    }
+
+    // Changes.
+
+    /// Queues a change that this node has made as the primary. Returns what its replicas have to keep.
+    pub fn queue(&self, key: &[u8], change: KeyChange, now: Timestamp) -> Option<QueuedChange> {
+        let (queued, staged) = self.staging.add_own(key, change, now)?;
+        self.limit_staged(staged);
+        if self.may_sender_wait.load(Ordering::SeqCst)
+            && self.may_sender_wait.swap(false, Ordering::SeqCst)
+        {
+            self.queued.notify_waiters();
+        }
+        Some(queued)
+    }
+
+    /// Queues a client's `flush_all` once it takes effect. It replaces one that is still to come.
+    pub fn queue_flush(&self, at: Timestamp, now: Timestamp) {
+        if self.has_targets() {
+            let mut state = self.state();
+            state.queue_due_flush(now);
+            state.flush_at = Some(at);
+            state.queue_due_flush(now);
+            self.report_due.notify_one();
+        }
+    }
+
+    /// Records that all items were dropped for the sake of another cluster. The fleet may have them too.
+    pub fn queue_drop(&self, now: Timestamp) {
+        self.state().outbox.push_flush(KeyChange::FromRemote, now);
+        self.queued.notify_waiters();
+    }
+
+    /// Keeps the entry that came with a copy.
+    pub fn keep(&self, from: NodeId, key: &[u8], queued: QueuedChange, now: Timestamp) {
+        if self.has_targets() {
+            self.limit_staged(self.staging.add_standby(from, key, queued, now));
+        }
+    }
+
+    fn limit_staged(&self, staged: usize) {
+        match staged {
+            STAGED_HIGH => self.collection_due.notify_one(),
+            STAGED_MAX.. => drop(self.state()),
+            _ => {}
+        }
+    }
+
+    // Delivery.
+
+    /// Moves staged entries into the outbox when they pile up, as they do while no sender is connected.
+    /// Spawn it on the relay thread, or else the workers have to do that.
+    pub async fn keep_collecting(&self) {
+        loop {
+            self.collection_due.notified().await;
+            drop(self.state());
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// What to send to a target after the entry with number `sent`. If there is nothing, this waits
+    /// until there may be, and returns nothing.
+    pub async fn next_batch(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
+        let queued = self.queued.notified();
+        // A worker draws its number and then reads the flag. So it either sees the flag, or its entry
+        // is collected here.
+        self.may_sender_wait.store(true, Ordering::SeqCst);
+        let batch = self.state().outbox.batch_after(target, sent, keys_max);
+        if batch.is_empty() {
+            queued.await;
+        }
+        batch
+    }
+
+    /// Records that a target has executed a batch, and all before it.
+    pub fn acknowledge(&self, target: u64, last: &Invalidation) {
+        self.state().outbox.acknowledge(target, last);
+    }
+
+    /// Records why a target cannot be reached, or that it can. Returns the previous reason.
+    pub fn set_error(&self, target: u64, error: Option<String>) -> Option<String> {
+        self.state().outbox.set_error(target, error)
+    }
+
+    pub fn is_delivered(&self) -> bool {
+        self.state().outbox.is_empty()
+    }
+
+    // The other nodes, and the other regions.
+
+    /// Waits until the next report should go out ahead of its time.
+    pub async fn report_due(&self) {
+        self.report_due.notified().await;
+    }
+
+    /// Does what is due, and returns what the caller has to do.
+    pub fn tick(&self, cluster: ClusterFacts, now: Timestamp) -> Vec<OutboxEvent> {
+        let mut state = self.state();
+        state.queue_due_flush(now);
+        let mut events = mem::take(&mut state.events);
+        events.extend(state.outbox.tick(cluster, now));
+        self.publish_progress(&state.outbox, now);
+        self.queued.notify_waiters();
+        events
+    }
+
+    /// What this node tells the others of its outbox.
+    pub fn report(&self, now: Timestamp) -> OutboxReport {
+        self.state().outbox.report(now)
+    }
+
+    pub fn receive_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
+        if self.has_targets() {
+            let mut state = self.state();
+            let events = state.outbox.receive_report(from, report, now);
+            state.events.extend(events);
+            self.publish_progress(&state.outbox, now);
+        }
+    }
+
+    /// The words of `remote hello` that tell a region how far this cluster has got, if this node knows.
+    pub fn heartbeat(&self, target: u64, now: Timestamp) -> Option<String> {
+        let ClusterProgress { current_until, history } = self.progress(target, now)?;
+        Some(format!("{} {} {}", self.region()?, now.since(current_until).as_millis(), history?))
+    }
+
+    fn progress(&self, target: u64, now: Timestamp) -> Option<ClusterProgress> {
+        self.state().outbox.progress(target, now)
+    }
+
+    pub fn receive_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
+        let current_until = now - Duration::from_millis(heartbeat.lag_ms);
+        let region = RemoteTarget::id_of(heartbeat.name);
+        let outbox = &mut self.state().outbox;
+        outbox.receive_heartbeat(region, current_until, heartbeat.history);
+    }
+
+    pub fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
+        self.state().outbox.reports(now)
+    }
+
+    // Stops and restarts.
+
+    /// Does what [`RemoteOutbox::close`] does, and returns the possible heirs.
+    pub fn close(&self, live: &[NodeId], now: Timestamp) -> Vec<NodeId> {
+        let mut state = self.state();
+        state.queue_due_flush(now);
+        let events = state.outbox.close(live, now);
+        state.events.extend(events);
+        self.publish_progress(&state.outbox, now);
+        self.report_due.notify_one();
+        state.outbox.heirs(now)
+    }
+
+    /// The next entries for an heir, and the number of the last one.
+    pub fn next_portion(&self) -> Option<(OutboxEntries, u64)> {
+        self.state().outbox.portions().next()
+    }
+
+    /// See [`RemoteOutbox::release`].
+    pub fn release(&self, target: u64, last: u64) {
+        self.state().outbox.release(target, last);
+    }
+
+    /// See [`RemoteOutbox::inherit`].
+    pub fn inherit(&self, portion: &OutboxEntries, now: Timestamp) -> bool {
+        let mut state = self.state();
+        let is_taken = state.outbox.inherit(portion, now);
+        self.publish_progress(&state.outbox, now);
+        self.report_due.notify_one();
+        is_taken
+    }
+
+    /// The outbox for a warm file. None without remotes.
+    pub fn save(&self, now: Timestamp) -> Option<SavedOutbox> {
+        self.has_targets().then(|| self.state().outbox.save(now))
+    }
+
+    /// Takes over the outbox of the previous process. Call it before [`Self::configure`].
+    pub fn restore(&self, saved: SavedOutbox) {
+        self.state().outbox.restore(saved);
+    }
+
+    // Imports and lookups.
+
+    /// The version that an item has to be imported with if it is read from a target after this call.
+    pub fn import_version(&self, target: u64, now: Timestamp) -> Version {
+        self.progress(target, now)
+            .map_or(Version::ZERO, |progress| first_version_after(progress.current_until))
+    }
+
+    /// Like [`Self::import_version`] for a server that answers lookups, but without a lock. It may lag
+    /// by one tick, which only makes the store doubt more items.
+    pub fn lookup_version(&self, target: u64, now: Timestamp) -> Version {
+        let progress = self.lookup_progress.load();
+        let Some(&current_until) = progress.current_until.get(&target) else {
+            return Version::ZERO;
+        };
+        let has_changed = self.staging.last_number() != progress.last_number;
+        let known_until = if has_changed { progress.at.min(now) } else { now };
+        first_version_after(current_until.min(known_until))
+    }
+
+    /// Call it after anything that may reveal an older change that a target lacks.
+    fn publish_progress(&self, outbox: &RemoteOutbox, now: Timestamp) {
+        let end_of_time = Timestamp::from_unix_ms(u64::MAX);
+        let sources = outbox.targets().filter(|target| target.read_through().is_some());
+        let current_until = sources
+            .map(RemoteTarget::id)
+            .filter_map(|id| Some((id, outbox.progress(id, end_of_time)?.current_until)))
+            .collect();
+        let last_number = outbox.last_number();
+        self.lookup_progress.publish(LookupProgress { at: now, last_number, current_until });
+    }
+
+    /// Makes a server available for lookups, until the guard is dropped.
+    pub fn add_source(&self, source: &Arc<LookupSource>) -> SourceGuard<'_> {
+        self.sources.update(|sources| sources.push(Arc::clone(source)));
+        SourceGuard { remotes: self, source: Arc::clone(source) }
+    }
+
+    /// The servers that answer lookups in time.
+    pub fn sources(&self) -> Vec<Arc<LookupSource>> {
+        self.sources.load().iter().filter(|source| !source.is_slow()).cloned().collect()
+    }
+
+    /// Reserves memory for values that were looked up, if there is enough.
+    pub fn reserve_lookup_memory(&self, bytes: usize) -> Option<LookupMemory<'_>> {
+        let add = |used: usize| used.checked_add(bytes).filter(|&sum| sum <= LOOKUP_BYTES_MAX);
+        self.lookup_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(LookupMemory { used: &self.lookup_bytes, bytes })
+    }
+}
+
+/// Reserved memory for values that were looked up. A semaphore would take a lock to give it back.
+#[derive(Debug)]
+pub struct LookupMemory<'a> {
+    used: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl Drop for LookupMemory<'_> {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// A version that no write from this time on is below, on any node.
+#[must_use]
+pub fn first_version_after(time: Timestamp) -> Version {
+    Version::start_of(time - CLOCK_SLACK)
+}
+
+/// Keeps a server available for lookups.
+#[derive(Debug)]
+pub struct SourceGuard<'a> {
+    remotes: &'a Remotes,
+    source: Arc<LookupSource>,
+}
+
+impl Drop for SourceGuard<'_> {
+    fn drop(&mut self) {
+        self.remotes
+            .sources
+            .update(|sources| sources.retain(|source| !Arc::ptr_eq(source, &self.source)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Remote, RemoteKind};
+    use futures_util::FutureExt;
+    use ringcached_client::ClientBuilder;
+    use std::pin::pin;
+    use std::sync::mpsc;
+    use std::thread;
+
+    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
+    const COPY: QueuedChange = QueuedChange { number: 1, change: KeyChange::Delete };
+
+    fn fleet() -> u64 {
+        RemoteTarget::id_of(b"old:11211")
+    }
+
+    fn remotes() -> Remotes {
+        let remote = Remote {
+            name: "old".to_owned(),
+            servers: vec!["old:11211".to_owned()],
+            access: ClientBuilder::default(),
+            kind: RemoteKind::Fleet { read_through: Some(Duration::from_secs(1)) },
+        };
+        let remotes = Remotes::new(NOW);
+        remotes
+            .configure(&RemotesConfig { remotes: vec![remote], ..RemotesConfig::default() }, NOW);
+        remotes
+    }
+
+    #[test]
+    fn writes_copies_and_lookups_do_not_wait_for_the_outbox() {
+        let remotes = remotes();
+        let (ended, has_ended) = mpsc::channel();
+        thread::scope(|scope| {
+            let _state = remotes.state();
+            scope.spawn(|| {
+                remotes.queue(b"k", KeyChange::Delete, NOW).unwrap();
+                remotes.keep(NodeId(2), b"k", COPY, NOW);
+                ended.send(remotes.lookup_version(fleet(), NOW)).unwrap();
+            });
+            has_ended.recv_timeout(Duration::from_secs(10)).unwrap();
+        });
+        assert_eq!(remotes.reports(NOW)[0].backlog, 1);
+    }
+
+    #[test]
+    fn the_changes_of_many_threads_are_sent_in_order_and_settled_only_then() {
+        const EACH: u64 = 5000;
+        let remotes = remotes();
+        thread::scope(|scope| {
+            let write = || {
+                for number in 0..EACH {
+                    remotes.queue(&number.to_le_bytes(), KeyChange::Delete, NOW).unwrap();
+                }
+            };
+            let writers = [(); 4].map(|()| scope.spawn(write));
+            let mut sent = 0;
+            while !writers.iter().all(thread::ScopedJoinHandle::is_finished)
+                || !remotes.is_delivered()
+            {
+                assert_eq!(remotes.report(NOW).targets[0].settled, sent);
+                let batch =
+                    remotes.next_batch(fleet(), sent, 999).now_or_never().unwrap_or_default();
+                for entry in &batch {
+                    sent += 1;
+                    assert_eq!(entry.number, sent);
+                }
+                if let Some(last) = batch.last() {
+                    remotes.acknowledge(fleet(), last);
+                }
+            }
+            assert_eq!(sent, 4 * EACH);
+        });
+    }
+
+    #[test]
+    fn a_flush_follows_the_changes_that_were_staged_while_the_outbox_was_locked() {
+        let remotes = remotes();
+        let outbox = &mut remotes.state().outbox;
+        remotes.staging.add_own(b"k", KeyChange::Delete, NOW);
+        outbox.push_flush(KeyChange::Delete, NOW);
+        assert_eq!([0, 1].map(|sent| outbox.batch_after(fleet(), sent, 1)[0].number), [1, 2]);
+    }
+
+    #[test]
+    fn a_change_wakes_a_waiting_sender() {
+        let remotes = remotes();
+        let mut batch = pin!(remotes.next_batch(fleet(), 0, 1));
+        assert!(batch.as_mut().now_or_never().is_none());
+        remotes.queue(b"k", KeyChange::Delete, NOW).unwrap();
+        assert!(batch.now_or_never().is_some());
+    }
+
+    #[test]
+    fn staged_entries_are_bounded_with_or_without_the_relay_thread() {
+        let remotes = remotes();
+        let keep = |count| (0..count).for_each(|_| remotes.keep(NodeId(2), b"k", COPY, NOW));
+        keep(STAGED_HIGH);
+        remotes.keep_collecting().now_or_never();
+        assert_eq!(remotes.staging.shard(b"k").len(), 0);
+        keep(STAGED_MAX + 1);
+        assert_eq!(remotes.staging.shard(b"k").len(), 1);
+    }
+
+    #[test]
+    fn a_lookup_never_trusts_a_server_more_than_an_import_does() {
+        let remotes = remotes();
+        let tick = |ms| {
+            remotes.tick(
+                ClusterFacts { is_in_touch: true, ..ClusterFacts::default() },
+                NOW.after_ms(ms),
+            )
+        };
+        let lookup = |ms| remotes.lookup_version(fleet(), NOW.after_ms(ms));
+        let import = |ms| remotes.import_version(fleet(), NOW.after_ms(ms));
+        tick(500);
+        assert_eq!(lookup(600), import(600));
+        remotes.queue(b"k", KeyChange::Delete, NOW.after_ms(700)).unwrap();
+        assert!(lookup(900) <= import(900));
+        tick(1000);
+        assert_eq!(lookup(1100), import(1100));
+    }
+
+    #[test]
+    fn memory_for_lookups_is_bounded_and_given_back() {
+        let remotes = remotes();
+        let all = remotes.reserve_lookup_memory(LOOKUP_BYTES_MAX).unwrap();
+        assert!(remotes.reserve_lookup_memory(1).is_none());
+        drop(all);
+        assert!(remotes.reserve_lookup_memory(1).is_some());
+    }
+}
