@@ -82,8 +82,11 @@ impl Breakers {
             (next, is_allowed) if next == breaker => is_allowed,
             // Only one worker gets to send the probe.
             (next, _) => self.failing.update(|failing| {
-                let unchanged = failing.get_mut(&node).filter(|it| **it == breaker);
-                unchanged.map(|it| *it = next).is_some()
+                let is_unchanged = failing.get(&node) == Some(&breaker);
+                if is_unchanged {
+                    failing.insert(node, next);
+                }
+                is_unchanged
             }),
         }
     }

@@ -167,7 +167,7 @@ impl Completion {
         let state = self.state.locked();
         if calls.has_overflowed {
             let mut awaited =
-                state.call_states.iter().filter(|it| !matches!(it, CallState::Ignored));
+                state.call_states.iter().filter(|call| !matches!(call, CallState::Ignored));
             return state.is_complete().then(|| awaited.all(CallState::is_met));
         }
         let calls = || calls.iter().map(|call| &state.call_states[usize::from(call)]);

@@ -33,7 +33,7 @@ impl PeerLatency {
     }
 
     /// Records the latency of an answer. Of two concurrent records one may be lost.
-    pub(crate) fn note(&self, took_ms: u64, now: Timestamp) {
+    pub(crate) fn record(&self, took_ms: u64, now: Timestamp) {
         let now_ms = now.unix_ms();
         if now_ms >= self.window_began.load(Ordering::Relaxed).saturating_add(WINDOW_MS) {
             self.window_began.store(now_ms, Ordering::Relaxed);
@@ -68,7 +68,7 @@ mod tests {
         let latency = PeerLatency::unknown();
         assert_eq!(latency.hedge_after_ms(), 25);
         for (took_ms, expected_ms) in [(0, 25), (1, 25), (12, 25)] {
-            latency.note(took_ms, at(0));
+            latency.record(took_ms, at(0));
             assert_eq!(latency.hedge_after_ms(), expected_ms);
         }
     }
@@ -77,7 +77,7 @@ mod tests {
     fn the_wait_is_twice_the_latency_within_a_limit() {
         for (took_ms, expected_ms) in [(13, 26), (160, 320), (399, 798), (5000, 800)] {
             let latency = PeerLatency::unknown();
-            latency.note(took_ms, at(0));
+            latency.record(took_ms, at(0));
             assert_eq!(latency.hedge_after_ms(), expected_ms);
         }
     }
@@ -88,7 +88,7 @@ mod tests {
         for ms in 0..60_000 {
             // The node stalls for three seconds, and then answers everything at once.
             let took_ms = if ms % 4000 < 3000 { 3000 - ms % 4000 } else { 2 };
-            latency.note(took_ms, at(ms - ms % 4000 + 3999));
+            latency.record(took_ms, at(ms - ms % 4000 + 3999));
             assert!(ms < 4000 || latency.hedge_after_ms() == 25, "at {ms}");
         }
     }
@@ -96,21 +96,21 @@ mod tests {
     #[test]
     fn a_late_answer_after_a_silence_keeps_the_old_latency() {
         let latency = PeerLatency::unknown();
-        latency.note(1, at(0));
-        latency.note(4000, at(WINDOW_MS * 3));
+        latency.record(1, at(0));
+        latency.record(4000, at(WINDOW_MS * 3));
         assert_eq!(latency.hedge_after_ms(), 25);
     }
 
     #[test]
     fn a_changed_network_path_is_measured_again() {
         let latency = PeerLatency::unknown();
-        let note_many =
-            |from: u64, took_ms| (0..100).for_each(|n| latency.note(took_ms, at(from + n * 100)));
-        note_many(0, 1);
-        note_many(10_000, 160);
-        latency.note(160, at(20_000));
+        let record_many =
+            |from: u64, took_ms| (0..100).for_each(|n| latency.record(took_ms, at(from + n * 100)));
+        record_many(0, 1);
+        record_many(10_000, 160);
+        latency.record(160, at(20_000));
         assert_eq!(latency.hedge_after_ms(), 320);
-        latency.note(1, at(20_001));
+        latency.record(1, at(20_001));
         assert_eq!(latency.hedge_after_ms(), 25);
     }
 }

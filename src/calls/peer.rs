@@ -200,8 +200,8 @@ impl Peer {
         self.lock_lane(lane).link.as_ref().is_some_and(|link| !link.is_ended())
     }
 
-    /// Notes that data has arrived on this link.
-    pub fn note_progress(&self, link: &Link, now: Timestamp) {
+    /// Records that data has arrived on this link.
+    pub fn record_progress(&self, link: &Link, now: Timestamp) {
         if let Some(mut state) = self.lock_link(link) {
             state.last_reply_ms = now.unix_ms();
         }
@@ -222,7 +222,7 @@ impl Peer {
         });
         // The call has already ended, for example at its deadline.
         let Some(call) = call else { return Ok(Vec::new()) };
-        self.latency.note(now.unix_ms().saturating_sub(started_ms(&call)), now);
+        self.latency.record(now.unix_ms().saturating_sub(started_ms(&call)), now);
         match outcome {
             CallOutcome::Refused | CallOutcome::NoRoom => Err(self.fail(call, outcome)),
             // The copy of a write that comes too late is as good as evicted.
@@ -390,7 +390,7 @@ impl Peer {
     /// The calls of a lane. Workers share the first link only if it works while their own does not.
     fn lock_lane(&self, lane: usize) -> LockedCalls<'_> {
         let has_first = || self.links[0].has_link.load(Ordering::Relaxed);
-        let state = self.links.get(lane).map(lock).filter(|it| it.link.is_some() || !has_first());
+        let state = self.links.get(lane).map(lock).filter(|own| own.link.is_some() || !has_first());
         state.unwrap_or_else(|| self.lock_first())
     }
 
@@ -501,7 +501,7 @@ mod tests {
             let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
             drop(peer.linked(&link));
             begin_call(&peer, 5000).unwrap();
-            peer.note_progress(&link, at(answered_ms));
+            peer.record_progress(&link, at(answered_ms));
             let first = std::mem::take(&mut *lock(&peer.links[0]));
             *lock(&peer.links[lane]) = first;
             assert_eq!(peer.tick(at(5000 + CALL_MS)).len(), 1);

@@ -167,7 +167,9 @@ impl Peers {
     /// Ends the calls to a node, and fails the writes that wait for it instead of journaling them.
     pub fn fail_waiting_writes(&self, node: NodeId) {
         for mut failed in self.get(node).map(|peer| peer.give_up()).unwrap_or_default() {
-            if let Some(call) = failed.held.take_if(|_| failed.is_awaited) {
+            if failed.is_awaited
+                && let Some(call) = failed.held.take()
+            {
                 call.fail();
                 failed.is_missed = false;
             }

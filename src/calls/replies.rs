@@ -51,7 +51,9 @@ impl Replies {
         let value_bytes = lengths.sum();
         let mut small_values = Vec::with_capacity(if frame.is_some() { 0 } else { value_bytes });
         let mut keep = |value: &&[u8]| {
-            if let Some(frame) = frame.filter(|_| value.len() > INLINE_VALUE_BYTES_MAX) {
+            if let Some(frame) = frame
+                && value.len() > INLINE_VALUE_BYTES_MAX
+            {
                 return KeptValue::Large(frame.slice_ref(value));
             }
             small_values.extend_from_slice(value);

@@ -146,9 +146,9 @@ impl Rpc {
         }
     }
 
-    /// Notes that a part of a reply has arrived, so the peer is neither slow nor silent.
-    pub fn note_progress(&self, link: &Link, now: Timestamp) {
-        self.with_peer(link.node(), |peer| peer.note_progress(link, now));
+    /// Records that a part of a reply has arrived, so the peer is neither slow nor silent.
+    pub fn record_progress(&self, link: &Link, now: Timestamp) {
+        self.with_peer(link.node(), |peer| peer.record_progress(link, now));
     }
 
     /// How long a read waits for a node before it asks another owner.
@@ -161,9 +161,9 @@ impl Rpc {
         self.with_peer(node, |peer| peer.is_slow(self.lane, now, ms)).unwrap_or(true)
     }
 
-    /// Notes that a wait for a node has ended at its deadline. That counts as long as the node has
+    /// Records that a wait for a node has ended at its deadline. That counts as long as the node has
     /// sent nothing since this time.
-    pub fn note_timeout(&self, node: NodeId, since: Timestamp) {
+    pub fn record_timeout(&self, node: NodeId, since: Timestamp) {
         let mut timed_out = self.timed_out.borrow_mut();
         timed_out.retain(|&node, &mut since| self.has_waited_since(node, since));
         timed_out.entry(node).or_insert(since);

@@ -106,7 +106,7 @@ impl CallTable {
     /// The call with this number, if it is still in flight.
     pub(crate) fn get(&self, number: u32) -> Option<&Call> {
         let CallEntry { uses, call } = self.entries.get(usize::from(number as u16))?;
-        call.as_ref().filter(|_| u32::from(*uses) == number >> 16)
+        if u32::from(*uses) == number >> 16 { call.as_ref() } else { None }
     }
 
     /// Removes all calls past their deadline.

@@ -150,9 +150,12 @@ impl Router {
         let mut shared: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
         let Some(me) = view.roster().index_of(self.me) else { return shared };
         for (slot, owners) in (0..).zip(view.read_table().slots()) {
+            if !owners.contains(me) {
+                continue;
+            }
             let others =
                 owners.iter().filter(|&owner| owner != me && view.roster().executes(owner));
-            for owner in others.filter(|_| owners.contains(me)) {
+            for owner in others {
                 shared.entry(view.node(owner)).or_default().insert(slot);
             }
         }

@@ -222,7 +222,7 @@ impl Forwarding {
         self.path = Path::Done;
         self.dispatcher.discard_unsent();
         if let Some(Holdup::Executor { node, .. }) = self.holdup() {
-            self.dispatcher.worker().rpc().note_timeout(node, self.dispatcher.clock().halfway());
+            self.dispatcher.worker().rpc().record_timeout(node, self.dispatcher.clock().halfway());
         }
         let requests = self.dispatcher.requests();
         let is_starved = self.last_fetched_from == Some(self.next) && self.is_next_postponed();

@@ -105,7 +105,7 @@ impl PeerHandler for LaneHandler {
     }
 
     fn partial_frame(&self, link: &Arc<Link>) {
-        self.worker.rpc().note_progress(link, now());
+        self.worker.rpc().record_progress(link, now());
     }
 
     fn unlinked(&self, link: &Arc<Link>) {

@@ -118,14 +118,14 @@ impl HeldLeases {
         self.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Notes until when `node` has granted a lease.
+    /// Records until when `node` has granted a lease.
     pub fn set(&self, node: NodeId, until: Timestamp) {
         self.update(|leases| leases.entry(node).or_default().until = until);
     }
 
-    /// Notes until when the lease from `node` covers reads.
+    /// Records until when the lease from `node` covers reads.
     pub fn set_reads(&self, node: NodeId, until: Timestamp) {
-        self.update(|leases| _ = leases.entry(node).and_modify(|it| it.reads_until = until));
+        self.update(|leases| _ = leases.entry(node).and_modify(|lease| lease.reads_until = until));
     }
 
     /// Whether the lease from `node` covers reads.
@@ -147,8 +147,9 @@ impl HeldLeases {
             let required = leases.values().filter(|lease| lease.is_required);
             required.map(|lease| end(lease).unix_ms()).min()
         };
-        self.all_until.store(first(|it| it.until).unwrap_or(u64::MAX), Ordering::Release);
-        self.all_reads_until.store(first(|it| it.reads_until).unwrap_or(0), Ordering::Release);
+        self.all_until.store(first(|lease| lease.until).unwrap_or(u64::MAX), Ordering::Release);
+        self.all_reads_until
+            .store(first(|lease| lease.reads_until).unwrap_or(0), Ordering::Release);
         self.leases.publish(leases);
     }
 }

@@ -85,7 +85,7 @@ impl CopyBatch {
         self.require(call);
     }
 
-    /// Notes that an owner gets no copy of what the current request has written, because it is down.
+    /// Records that an owner gets no copy of what the current request has written, because it is down.
     /// The reply waits until its read lease is over.
     pub(crate) fn leave_out(&mut self, owner: NodeId) {
         let call = self.call_to(owner, CopyPayload::Nothing);
@@ -268,7 +268,8 @@ impl CopyCall {
         content: CopyContent,
     ) {
         let is_tombstone = item.is_tombstone() || content == CopyContent::Withheld;
-        let large_value = item.large_value().filter(|_| !is_tombstone).map(Bytes::from_owner);
+        let large_value =
+            if is_tombstone { None } else { item.large_value().map(Bytes::from_owner) };
         let is_copied = !is_tombstone && large_value.is_none();
         // The store copies whole words.
         let value_room = if is_copied { item.value_len().next_multiple_of(4) } else { 0 };
@@ -381,7 +382,8 @@ impl SentCopies {
     /// A node that has not answered yet, or else the one that answered last.
     #[must_use]
     pub fn slowest_receiver(&self) -> Option<NodeId> {
-        let open = self.receivers().map(|(call, _)| call).find(|&it| self.completion.is_open(it));
+        let open =
+            self.receivers().map(|(call, _)| call).find(|&call| self.completion.is_open(call));
         open.or_else(|| self.completion.last_ended()).map(|call| self.receivers[usize::from(call)])
     }
 }

@@ -34,7 +34,7 @@ impl Readers {
         });
     }
 
-    /// Notes that a node's lease is over, and ends the calls that have waited for that.
+    /// Records that a node's lease is over, and ends the calls that have waited for that.
     pub fn remove(&self, node: NodeId) {
         let waiting = self.nodes.update(|nodes| nodes.remove(&node));
         let calls = waiting.and_then(|waiting| waiting.locked().take());

@@ -123,7 +123,8 @@ impl RequestServer {
         let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
         let seed = worker.router().seed();
         let mut keys = SmallVec::<[_; PREFETCH_MAX]>::new();
-        let mut after_first = Some(message.requests.len().saturating_sub(1)).filter(|&it| it > 0);
+        let mut after_first =
+            Some(message.requests.len().saturating_sub(1)).filter(|&count| count > 0);
         for chunk in message.requests.chunks(PREFETCH_MAX) {
             keys.clear();
             keys.extend(chunk.iter().map(|request| HashedKey::new(seed, request.key)));
@@ -166,7 +167,7 @@ impl RequestServer {
             if now >= job.due || job.replies.is_over(&waker) {
                 self.jobs_bytes -= job.replies.value_bytes();
                 if let Some(copies) = job.replies.copies() {
-                    self.note_wait(copies);
+                    self.record_wait(copies);
                 }
                 send_replies(&job.link, job.call, &job.replies.into_replies());
             } else {
@@ -177,7 +178,7 @@ impl RequestServer {
 
     /// Remembers a long wait for a replica. The node that forwarded the request cannot see it, and
     /// its slow log would blame this one.
-    fn note_wait(&self, sent: &SentCopies) {
+    fn record_wait(&self, sent: &SentCopies) {
         let now = self.worker.clock().now();
         let waited = now.since(sent.at);
         if self.stats.slow_log.is_slow(waited)
@@ -230,7 +231,7 @@ mod tests {
         let mut server = PeerServer::new(parts, &Worker::new(parts, 0), Arc::new(NoReports), || {});
         let link = Arc::new(Link::detached(NodeId(1), 1, 8 << 20, || {}));
         let commands =
-            requests.iter().map(|it| ItemRequest::parse(Protocol::Text, it.as_bytes(), 0));
+            requests.iter().map(|text| ItemRequest::parse(Protocol::Text, text.as_bytes(), 0));
         let commands: Vec<_> = commands.map(Option::unwrap).collect();
         let requests = commands.iter().map(|command| {
             let value = command.value_in(command.body().unwrap()).unwrap();

@@ -164,9 +164,9 @@ impl Pass {
                 CallOutcome::Accepted => {}
                 CallOutcome::Answered(late) => self.want_again(node, &late, worker),
                 CallOutcome::Refused | CallOutcome::NoRoom => {
-                    self.note_outcome(node, TransferOutcome::Refused);
+                    self.worsen_outcome(node, TransferOutcome::Refused);
                 }
-                _ => self.note_outcome(node, TransferOutcome::Lost),
+                _ => self.worsen_outcome(node, TransferOutcome::Lost),
             }
         }
         let is_complete = self.is_scanned
@@ -187,7 +187,7 @@ impl Pass {
         ended.iter().filter_map(|node| self.parts.remove(node)).collect()
     }
 
-    fn note_outcome(&mut self, node: NodeId, outcome: TransferOutcome) {
+    fn worsen_outcome(&mut self, node: NodeId, outcome: TransferOutcome) {
         self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
     }
 
@@ -229,7 +229,7 @@ impl Pass {
         let Some(answer) =
             list.answer.take_answer().filter(|answer| answer.len() == list.entries.len())
         else {
-            return self.note_outcome(list.to, TransferOutcome::Lost);
+            return self.worsen_outcome(list.to, TransferOutcome::Lost);
         };
         for (&entry, _) in
             list.entries.iter().zip(&*answer).filter(|&(_, &is_wanted)| is_wanted == 1)
@@ -307,7 +307,7 @@ impl Pass {
     fn send_wanted(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> usize {
         let sequence = worker.epoch_sequence();
         let mut total_bytes = 0;
-        for batch in self.take_wanted(worker, now).into_values().filter(|it| !it.is_empty()) {
+        for batch in self.take_wanted(worker, now).into_values().filter(|batch| !batch.is_empty()) {
             let bytes = batch.bytes();
             self.repairs.transfers.count(batch.calls());
             let sent = worker.send_copies(&batch, sequence, now);

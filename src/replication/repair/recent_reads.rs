@@ -79,7 +79,9 @@ impl ReadSharing {
         let lacking = self.store.read_reports().mark_recently_read(hashes, now);
         let view = self.view.load();
         for hash in lacking {
-            if let Some(primary) = view.primary(hash).filter(|&it| it != self.me) {
+            if let Some(primary) = view.primary(hash)
+                && primary != self.me
+            {
                 by_primary.entry(primary).or_default().extend(hash.0.to_le_bytes());
             }
         }

@@ -162,7 +162,7 @@ impl StaleSlots {
     #[must_use]
     pub fn has_missed(&self, node: NodeId) -> bool {
         let has_missed = |copies: &StaleCopies| {
-            copies.marks().iter().any(|it| !it.missed.is_empty())
+            copies.marks().iter().any(|marks| !marks.missed.is_empty())
                 && !copies.attempts().are_refused()
         };
         self.look(node, has_missed).unwrap_or(false)

@@ -137,7 +137,7 @@ impl SlotTransfer {
             self.check = self.new_pass(check.into_iter());
         }
         // What the check has compared may be out of date when the other passes are over.
-        if self.check.take_if(|_| !self.passes.is_empty()).is_some() {
+        if !self.passes.is_empty() && self.check.take().is_some() {
             self.repairs.transfers.end_check(CheckState::Interrupted);
         }
     }
@@ -165,8 +165,10 @@ impl SlotTransfer {
     }
 
     fn open_link(&mut self, to: NodeId, now: Timestamp) {
-        let address = self.peers.bulk_address(to).filter(|_| self.worker.store().stats().items > 0);
-        if let (Some(links), Some((address, generation))) = (&self.links, address) {
+        if let Some(links) = &self.links
+            && let Some((address, generation)) = self.peers.bulk_address(to)
+            && self.worker.store().stats().items > 0
+        {
             links.add_peer(to, BULK_LANE, address, generation);
             self.open_links.insert(to, now);
         }
@@ -180,7 +182,7 @@ impl SlotTransfer {
         }
         self.open_links.retain(|node, last| {
             let stays = now < last.after_ms(BULK_LINK_PAUSE_MS);
-            if let Some(links) = self.links.as_ref().filter(|_| !stays) {
+            if !stays && let Some(links) = &self.links {
                 links.disconnect_lane(*node, BULK_LANE);
             }
             stays
@@ -207,7 +209,7 @@ impl SlotTransfer {
         if check.take_if(|check| check.is_over()).is_some() {
             transfers.end_check(CheckState::Done);
         }
-        transfers.set_bytes_per_s(self.rate.bytes_per_s().filter(|_| !passes.is_empty()));
+        transfers.set_bytes_per_s(if passes.is_empty() { None } else { self.rate.bytes_per_s() });
         self.passes = passes;
         self.check = check;
         next_step

@@ -157,7 +157,7 @@ impl Transfers {
     }
 
     pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
-        self.state.locked().running.extend(running.map(|it| (it.to, it)));
+        self.state.locked().running.extend(running.map(|progress| (progress.to, progress)));
     }
 
     /// Updates the progress of these transfers after a part of the memory was scanned.

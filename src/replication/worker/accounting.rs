@@ -80,7 +80,7 @@ impl<'a> Accounting<'a> {
                     self.count_prefix_read(request.key.bytes(), is_hit);
                 }
                 if self.is_watched(Topic::Fetchers) {
-                    let found = response.found().filter(|_| !response.is_placeholder());
+                    let found = if response.is_placeholder() { None } else { response.found() };
                     self.report_read(request.key.bytes(), found.map(|item| item.value_len));
                 }
             }
@@ -336,7 +336,7 @@ impl<'a> Accounting<'a> {
         };
         // An append or prepend keeps the item's expiry, and the size covers the whole value.
         let extends = matches!(store.mode, StoreMode::Append | StoreMode::Prepend);
-        let extended = response.item.filter(|_| extends && outcome == Outcome::Stored);
+        let extended = if extends && outcome == Outcome::Stored { response.item } else { None };
         let ttl = match extended.map_or(store.expiry.ttl(now), |item| item.ttl) {
             Ttl::Forever => 0,
             Ttl::Seconds(seconds) => seconds,

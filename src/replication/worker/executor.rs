@@ -264,7 +264,7 @@ impl<'a> Executor<'a> {
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
-                let queued = replaced.and_then(|it| self.queue_for_remotes(key, op, outcome, it));
+                let queued = replaced.and_then(|old| self.queue_for_remotes(key, op, outcome, old));
                 if !is_alone && let Some(placed) = placed {
                     self.replicate(key, placed, op, item, queued);
                 }

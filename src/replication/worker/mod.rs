@@ -267,10 +267,10 @@ impl Worker {
         let is_responsive = |&node: &NodeId| {
             self.rpc.with_linked_peer(node, |peer| !peer.is_silent(self.now())) == Some(true)
         };
-        let replica = self
-            .router
-            .view(|view| view.replicas_in_zone(key, self.router.me()).find(is_responsive));
-        replica.filter(|_| self.router.has_read_lease(key))
+        let me = self.router.me();
+        let replica =
+            self.router.view(|view| view.replicas_in_zone(key, me).find(is_responsive))?;
+        self.router.has_read_lease(key).then_some(replica)
     }
 
     /// Counts a request towards the hot keys.

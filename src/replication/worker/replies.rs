@@ -141,8 +141,10 @@ impl<'a> ReplyBuilder<'a> {
 
     /// Whether this owner is not meant to have the item, so that a miss here would say nothing.
     fn is_withheld(&self, request: &Request<'_>) -> bool {
-        let copies =
-            self.worker.namespaces.table(|it| it.policy(it.of_key(request.key.bytes())).copies);
+        let copies = self
+            .worker
+            .namespaces
+            .table(|table| table.policy(table.of_key(request.key.bytes())).copies);
         copies == Copies::One && self.executor.peek(request.key).is_none()
     }
 
@@ -258,7 +260,7 @@ impl PendingReplies {
     /// The final replies. A write fails unless all live owners have acknowledged it.
     pub fn into_replies(mut self) -> Replies {
         for (position, calls) in self.awaited {
-            if self.copies.as_ref().and_then(|it| it.completion.is_met(calls)) != Some(true) {
+            if self.copies.as_ref().and_then(|sent| sent.completion.is_met(calls)) != Some(true) {
                 self.replies.replace(position, Reply::Failed(Failure::Unacknowledged));
             }
         }
