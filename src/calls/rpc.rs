@@ -84,7 +84,7 @@ impl Rpc {
     ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(1));
         let call = Call::awaited_by(&completion, 0, now);
-        self.begin(to, call, |number, link| send(link, &message(number), &[]));
+        self.begin(to, call, |number, link| send_message(link, &message(number), &[]));
         completion
     }
 
@@ -100,7 +100,7 @@ impl Rpc {
         let completion = Arc::new(Completion::for_all(1));
         let call = Call { has_requests: true, ..Call::awaited_by(&completion, 0, now) };
         self.begin(to, call, |call, link| {
-            send(link, &Message::Execute(Execute { call, ..requests }), large_values)
+            send_message(link, &Message::Execute(Execute { call, ..requests }), large_values)
         });
         completion
     }
@@ -209,7 +209,11 @@ impl Rpc {
 
 /// Sends a message at once. One with `large_values` shares their memory, and later messages may
 /// overtake it.
-pub fn send(link: &Link, message: &Message<'_>, large_values: &[Bytes]) -> Result<(), SendRefused> {
+pub fn send_message(
+    link: &Link,
+    message: &Message<'_>,
+    large_values: &[Bytes],
+) -> Result<(), SendRefused> {
     if large_values.is_empty() {
         link.send(|frame| message.encode(frame))
     } else {

@@ -5,7 +5,7 @@ use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, RunId};
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
 use ringcached_links::Link;
 use ringcached_protocol::item::Version;
-use ringcached_replication::{Flushes, InvalidMessage, Router, words};
+use ringcached_replication::{Flushes, InvalidMessage, Router, decode_words};
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId};
 use ringcached_wire::{
     Announce, ApplyPhase, KeepJournal, LeaseRequest, Message, PhaseApplied, ReadLease, SyncDone,
@@ -107,7 +107,7 @@ impl ControlMessage {
                     number,
                 },
                 keeper: RunId { node: router.me(), started: keeper_started },
-                keys: words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
+                keys: decode_words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
             }),
             _ => None,
         })
@@ -117,7 +117,7 @@ impl ControlMessage {
 /// Decodes the message of a node that has synced this one.
 fn decode_sync_done(message: &SyncDone<'_>) -> Result<ControlMessage, InvalidMessage> {
     let &SyncDone { generation, sequence, ring, own_sequence, live, .. } = message;
-    let live = words(live, NODES_MAX)?.into_iter().map(NodeId).collect();
+    let live = decode_words(live, NODES_MAX)?.into_iter().map(NodeId).collect();
     let synced_by = SyncedBy { ring, own_sequence, live };
     Ok(ControlMessage::SyncDone(InfoVersion { generation, sequence }, synced_by))
 }

@@ -40,7 +40,7 @@ pub use mirrors::hot::{HotMirrors, MirrorHit};
 pub use mirrors::mirror::{FetchedItem, Mirror, MirrorFetch};
 pub use mirrors::{CopyAccess, MirrorLookup, Mirrors};
 pub use namespaces::{Namespaces, fingerprint};
-pub use peer_server::{Inspector, InvalidMessage, PeerServer, Served, words};
+pub use peer_server::{Inspector, InvalidMessage, PeerServer, Served, decode_words};
 pub use repair::Repairs;
 pub use repair::counters::{SyncCounters, SyncCounts};
 pub use repair::purge::Purges;

@@ -13,7 +13,9 @@ use crate::copies::readers::Readers;
 use crate::copies::write_ack::WriteAck;
 use crate::mirrors::holders::MirrorHolders;
 use crate::repair::Repairs;
-use ringcached_calls::{Call, CallObserver, CallOutcome, FailedCall, HeldCall, Holding, Rpc, send};
+use ringcached_calls::{
+    Call, CallObserver, CallOutcome, FailedCall, HeldCall, Holding, Rpc, send_message,
+};
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Key, Timestamp};
@@ -182,7 +184,7 @@ impl Replicator {
                             items,
                         });
                         if is_awaited || !large_values.is_empty() {
-                            send(link, &message, &large_values)
+                            send_message(link, &message, &large_values)
                         } else {
                             // Copies that no client waits for can share a packet with later messages.
                             link.send_deferred(|frame| message.encode(frame))
@@ -233,6 +235,6 @@ fn invalidate(rpc: &Rpc, to: NodeId, holdings: &[Holding], call: Call) {
     let hashes: Vec<u8> =
         holdings.iter().flat_map(|holding| holding.hash.0.to_le_bytes()).collect();
     rpc.begin(to, Call { holdings: holdings.to_vec(), ..call }, |call, link| {
-        send(link, &Message::Invalidate(Invalidate { call, hashes: &hashes }), &[])
+        send_message(link, &Message::Invalidate(Invalidate { call, hashes: &hashes }), &[])
     });
 }

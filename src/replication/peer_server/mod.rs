@@ -112,7 +112,7 @@ impl PeerServer {
             Message::Execute(requests) => self.requests.execute(link, requests, now),
             Message::Replicate(copies) => self.copies.store_copies(link, copies, now),
             &Message::Invalidate(Invalidate { call, hashes }) => {
-                for hash in words(hashes, REPLICATE_ITEMS_MAX)? {
+                for hash in decode_words(hashes, REPLICATE_ITEMS_MAX)? {
                     self.worker.mirrors().invalidate(KeyHash(hash));
                 }
                 acknowledge(link, call, true);
@@ -249,11 +249,11 @@ impl PeerServer {
 }
 
 fn hashes_of(reads: RecentReads<'_>) -> Result<Vec<KeyHash>, InvalidMessage> {
-    Ok(words(reads.hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash).collect())
+    Ok(decode_words(reads.hashes, RECENT_READS_MAX)?.into_iter().map(KeyHash).collect())
 }
 
 /// Decodes at most `max` words of eight bytes.
-pub fn words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
+pub fn decode_words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
     let (words, rest) = bytes.as_chunks();
     let is_valid = rest.is_empty() && words.len() <= max;
     is_valid

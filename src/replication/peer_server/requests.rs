@@ -5,7 +5,7 @@ use crate::copies::batch::SentCopies;
 use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
 use crate::worker::replies::{PendingReplies, ReplyBuilder};
-use ringcached_calls::{Replies, Timer, respond, room_on_link, send};
+use ringcached_calls::{Replies, Timer, respond, room_on_link, send_message};
 use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
@@ -203,7 +203,7 @@ fn replica_wait_ms(deadline_ms: u64) -> u64 {
 /// Answers a call with requests. If there is no room for that, its deadline ends it.
 fn send_replies(link: &Link, call: u32, replies: &Replies) {
     let (executed, large_values) = replies.to_message(call);
-    let _ = send(link, &Message::Executed(executed), &large_values);
+    let _ = send_message(link, &Message::Executed(executed), &large_values);
 }
 
 #[cfg(test)]
