@@ -99,7 +99,7 @@ impl Worker {
             namespaces: parts.namespaces.for_worker(number),
             counters: Arc::clone(parts.telemetry.stats.counters(number)),
             sampler: Sampler::new(number),
-            batch: CurrentBatch::default(),
+            batch: CurrentBatch { began: Cell::new(parts.clock.now()), ..CurrentBatch::default() },
             clock: Arc::clone(&parts.clock),
             authority: Arc::clone(&parts.authority),
             trust: Arc::clone(&parts.trust),
