@@ -62,7 +62,8 @@ pub enum Served {
 }
 
 /// The frame is not a valid message.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("another node sent an invalid message")]
 pub struct InvalidMessage;
 
 impl PeerServer {

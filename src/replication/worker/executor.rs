@@ -38,7 +38,8 @@ pub struct ExecutedRequest {
 }
 
 /// Only the primary may execute the request, because it would change the item. Nothing was changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("only the primary of the key may execute this request")]
 pub struct NotPrimary;
 
 impl<'a> Executor<'a> {
