@@ -160,14 +160,14 @@ impl Peer {
     }
 
     /// Sends a message without a reply. It is lost if there is no link or no room.
-    pub fn send(&self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let link = self.lock_first().link.clone();
         _ = link.map(|link| link.send(write));
     }
 
     /// Whether the node has sent no reply on this lane for `ms` milliseconds. A node that answers
     /// other calls is only busy, and a hedged read would just add load.
-    pub fn is_slow(&self, lane: usize, now: Timestamp, ms: u64) -> bool {
+    pub(crate) fn is_slow(&self, lane: usize, now: Timestamp, ms: u64) -> bool {
         self.lock_lane(lane).is_slow(now, ms)
     }
 
@@ -201,7 +201,7 @@ impl Peer {
     }
 
     /// Records that data has arrived on this link.
-    pub fn record_progress(&self, link: &Link, now: Timestamp) {
+    pub(crate) fn record_progress(&self, link: &Link, now: Timestamp) {
         if let Some(mut state) = self.lock_link(link) {
             state.last_reply_ms = now.unix_ms();
         }
@@ -238,13 +238,13 @@ impl Peer {
     }
 
     /// Installs a new link. Calls on the old one are lost.
-    pub fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+    pub(crate) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let state = self.lock_link(link);
         state.map_or_else(Vec::new, |state| self.relink(state, Some(Arc::clone(link))))
     }
 
     /// Removes a broken link, unless a newer one has replaced it.
-    pub fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+    pub(crate) fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let is_current = |state: &LockedCalls<'_>| {
             state.link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
         };
@@ -280,7 +280,7 @@ impl Peer {
     }
 
     /// Ends all calls to a node that is down.
-    pub fn give_up(&self) -> Vec<FailedCall> {
+    pub(crate) fn give_up(&self) -> Vec<FailedCall> {
         let calls: Vec<Call> = self.lock_all().flat_map(|mut state| state.calls.all()).collect();
         calls.into_iter().map(|call| self.fail(call, CallOutcome::PeerDown)).collect()
     }
@@ -309,7 +309,7 @@ impl Peer {
 
     /// Ends the calls past their deadline, and sends messages that waited for others. A worker's link
     /// ends too if nothing has arrived on it in all that time, so that its calls take the first link.
-    pub fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
+    pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
         let mut overdue = Vec::new();
         let workers = 1..self.links.len() - 1;
         for (lane, mut state) in self.lock_all().enumerate() {

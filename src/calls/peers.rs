@@ -158,7 +158,6 @@ impl Peers {
     /// Handles the news that a node is down: its links end, and all calls to it.
     pub fn declared_down(&self, node: NodeId) {
         self.down(node);
-
         if let Some(peer) = self.get(node) {
             peer.end_links();
         }
@@ -263,7 +262,7 @@ impl Peers {
         }
     }
 
-    pub fn settle(&self, node: NodeId, failed: FailedCall) {
+    pub(crate) fn settle(&self, node: NodeId, failed: FailedCall) {
         self.observer.failed(node, failed);
     }
 

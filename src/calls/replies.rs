@@ -39,6 +39,12 @@ impl Value<'_> {
             Self::Large(bytes) => bytes.len(),
         }
     }
+
+    /// Whether the value has no bytes.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
 }
 
 impl Replies {
@@ -106,6 +112,11 @@ impl Replies {
 
     pub fn len(&self) -> usize {
         self.list.len()
+    }
+
+    /// Whether there is no reply yet.
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty()
     }
 
     /// The bytes of all values together.

@@ -60,10 +60,7 @@ impl MemoryLimit {
 
     fn fit_mirrors(&self) {
         self.mirrors.fit_to(&self.store);
-        self.holders.limit_memory(if self.evicts {
-            self.store.memory_limit() / HOLDERS_PART
-        } else {
-            0
-        });
+        let bytes = if self.evicts { self.store.memory_limit() / HOLDERS_PART } else { 0 };
+        self.holders.limit_memory(bytes);
     }
 }

@@ -53,7 +53,7 @@ impl Router {
     }
 
     #[inline]
-    pub fn end_batch(&self) {
+    pub(crate) fn end_batch(&self) {
         self.first_read_at.set(None);
         self.view.borrow_mut().unpin();
     }

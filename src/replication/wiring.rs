@@ -92,8 +92,9 @@ impl ReplicationParts {
         let ReplicationConfig { me, threads, write_ack, .. } = config;
         let store = Arc::new(store);
         let clock = Arc::new(clock);
-        let repairs = Arc::new(Repairs::new(store.replica().slots()));
-        let journal = Arc::new(JournalQueue::new(store.replica().slots()));
+        let slots = store.replica().slots();
+        let repairs = Arc::new(Repairs::new(slots));
+        let journal = Arc::new(JournalQueue::new(slots));
         let readers = Arc::default();
         let holders = Arc::default();
         let replicator = Replicator::new(me, write_ack, &repairs, &journal, &readers, &holders);
@@ -109,7 +110,7 @@ impl ReplicationParts {
                 config.namespaces.clone(),
                 threads.count(),
             )),
-            authority: Arc::new(Authority::new(me, store.replica().slots())),
+            authority: Arc::new(Authority::new(me, slots)),
             work: WorkInFlight::new(&batches, &peers),
             trust: Arc::default(),
             memory: Arc::new(MemoryLimit::new(&config, &store, &mirrors, &holders)),

@@ -14,12 +14,6 @@ impl Counter {
         self.0.store(self.0.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Adds to a counter that belongs to no worker. Any thread may call this.
-    #[inline]
-    pub fn add_from_any_thread(&self, more: u64) {
-        self.0.fetch_add(more, Ordering::Relaxed);
-    }
-
     /// The current count.
     #[must_use]
     pub fn count(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! Collects the accesses to the keys that the forecast simulates, until a background thread takes them.
 
-use super::per_thread::PerThread;
+use crate::per_thread::PerThread;
 use ringcached_forecast::{AccessKind, KeyAccess, SampleRate};
 use ringcached_protocol::item::{HashedKey, Op, Outcome, Request, Response, StoreMode, Timestamp};
 use ringcached_ring::KeyHash;

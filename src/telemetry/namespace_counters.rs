@@ -1,6 +1,6 @@
 //! Counts the requests of this node's clients by namespace.
 
-use super::counters::Counter;
+use crate::counters::Counter;
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId};
 use ringcached_store::NamespaceStats;
 

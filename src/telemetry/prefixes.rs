@@ -45,7 +45,7 @@ pub struct Counts {
 impl Prefixes {
     /// Creates empty counts; a key's prefix ends before the first `delimiter`.
     #[must_use]
-    pub fn disabled(delimiter: u8) -> Self {
+    pub(crate) fn disabled(delimiter: u8) -> Self {
         Self {
             enabled: AtomicBool::new(false),
             delimiter,
@@ -57,7 +57,7 @@ impl Prefixes {
 
     /// Like [`Self::disabled`], but counts from the start.
     #[must_use]
-    pub fn enabled(delimiter: u8) -> Self {
+    pub(crate) fn enabled(delimiter: u8) -> Self {
         Self { enabled: AtomicBool::new(true), ..Self::disabled(delimiter) }
     }
 

@@ -6,6 +6,8 @@ pub(crate) mod rights;
 
 use crate::rate_limit::{Bucket, LimitedClient};
 use check_queue::{CheckQueue, PasswordCheck};
+use password::Password;
+use rights::Rights;
 use ring::hmac;
 use ring::rand::SystemRandom;
 use ringcached_connections::ClientAddress;
@@ -18,9 +20,6 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use subtle::{Choice, ConstantTimeEq};
 use tokio::sync::oneshot;
-
-pub(crate) use password::Password;
-pub(crate) use rights::Rights;
 
 /// The name of the user whose rights apply to clients that did not log in.
 pub const DEFAULT_USER: &str = "default";

@@ -39,6 +39,15 @@ pub enum Primary {
     OwnersDown,
 }
 
+/// Whether requests may have waited through a long stall of this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RequestAge {
+    #[default]
+    Fresh,
+    /// Their clients may have given up, and written newer values elsewhere.
+    MaybeOld,
+}
+
 impl Authority {
     pub(crate) fn new(me: NodeId, slots: u32) -> Self {
         Self {
@@ -205,13 +214,4 @@ impl Authority {
     fn has_lease(&self, view: &ClusterView, key: impl OnRing, now: Timestamp) -> bool {
         self.may_execute(now) && self.leases.holds(view, key.hash(), self.me, now)
     }
-}
-
-/// Whether requests may have waited through a long stall of this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum RequestAge {
-    #[default]
-    Fresh,
-    /// Their clients may have given up, and written newer values elsewhere.
-    MaybeOld,
 }

@@ -3,8 +3,9 @@
 //!
 //! Nobody has to tell the cache of a change, because every hit is checked like one in the table.
 
+use super::mirror::Mirror;
 use super::table::MirrorTable;
-use super::{CopyAccess, Mirror, MirrorLookup, Mirrors};
+use super::{CopyAccess, MirrorLookup, Mirrors};
 use ringcached_protocol::item::HashedKey;
 use ringcached_ring::KeyHash;
 use ringcached_store::Store;

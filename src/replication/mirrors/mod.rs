@@ -15,7 +15,8 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use mirror::MIRROR_BYTES;
+use hot::MirrorHit;
+use mirror::{FetchedItem, MIRROR_BYTES, Mirror, MirrorFetch};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
@@ -25,17 +26,13 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use table::MirrorTable;
 
-pub(crate) use hot::{HotMirrors, MirrorHit};
-pub(crate) use mirror::FetchedItem;
-pub(crate) use mirror::Mirror;
-pub(crate) use mirror::MirrorFetch;
-
-/// The mirrors on this node, shared by all workers. Each reads them through its [`HotMirrors`].
+/// The mirrors on this node, shared by all workers. Each reads them through its
+/// [`HotMirrors`](hot::HotMirrors).
 #[derive(Default)]
 pub struct Mirrors {
     /// A node that forwards no reads needs none of this.
     tables: OnceLock<MirrorTables>,
-    /// The number of [`HotMirrors`].
+    /// The number of [`HotMirrors`](hot::HotMirrors).
     caches: AtomicUsize,
 }
 

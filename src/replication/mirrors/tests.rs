@@ -1,3 +1,4 @@
+use super::hot::HotMirrors;
 use super::*;
 use bytes::Bytes;
 use ringcached_calls::Value;

@@ -76,7 +76,7 @@ impl CopyReceiver {
             }
         }
         // No client waits for the invalidations that the copies may have caused.
-        executor.finish();
+        drop(executor.finish());
         let call = message.call;
         match worst {
             CopyOutcome::Accepted => acknowledge(link, call, true),
@@ -120,14 +120,9 @@ impl CopyReceiver {
         let Ok(key) = Key::new(item.key) else { return CopyOutcome::Refused };
         let key = HashedKey { key, hash: placed.hash() };
         if let Some(queued) = item.queued {
-            self.remotes.keep(
-                from,
-                key.bytes(),
-                queued,
-                self.worker.store().versions().version_time(now),
-            );
+            let time = self.worker.store().versions().version_time(now);
+            self.remotes.keep(from, key.bytes(), queued, time);
         }
-
         let is_first = item.body.is_some_and(|body| body.is_first);
         let source =
             CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };

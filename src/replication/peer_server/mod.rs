@@ -124,11 +124,8 @@ impl PeerServer {
             Message::CompareItems(list) => self.judge_items(link, list, now)?,
             &Message::Flush(flush) => self.flush(link, flush),
             Message::Clocks(clocks) => {
-                self.peers.wall_clocks().record(
-                    link.node(),
-                    clocks.wall_ms,
-                    self.worker.clock().wall_ms(),
-                );
+                let ours_ms = self.worker.clock().wall_ms();
+                self.peers.wall_clocks().record(link.node(), clocks.wall_ms, ours_ms);
                 self.cluster_clock.observe_time(clocks.version_ms.min(VERSION_UNIX_MS_MAX));
             }
             &Message::RecentReads(reads) => {
@@ -189,15 +186,13 @@ impl PeerServer {
         match notice {
             NamespacesNotice::Wanted(fingerprint) => {
                 if let Some(list) = self.namespaces.find(fingerprint) {
-                    respond(
-                        link,
-                        &Message::Namespaces(NamespacesNotice::Definitions(&list.to_string())),
-                    );
+                    let text = list.to_string();
+                    respond(link, &Message::Namespaces(NamespacesNotice::Definitions(&text)));
                 }
             }
             NamespacesNotice::Definitions(text) => {
-                self.namespaces
-                    .offer(self.worker.store(), text.parse().map_err(|_| InvalidMessage)?);
+                let list = text.parse().map_err(|_| InvalidMessage)?;
+                self.namespaces.offer(self.worker.store(), list);
             }
         }
         Ok(())

@@ -115,8 +115,7 @@ impl RequestServer {
     /// Executes and counts the requests of a call.
     fn run(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> PendingReplies {
         let worker = &*self.worker;
-        let room_bytes_max =
-            room_on_link(link, self.jobs_bytes, self.worker.store().item_bytes_max());
+        let room_bytes_max = room_on_link(link, self.jobs_bytes, worker.store().item_bytes_max());
         let room_bytes = room_bytes_max.min(message.room_bytes as usize);
         let mut replies = ReplyBuilder::new(worker, message.role, room_bytes);
         let accounting = Accounting::of_peers(worker);
@@ -154,7 +153,7 @@ impl RequestServer {
     }
 
     /// Sends the replies whose copies were acknowledged, or are overdue.
-    pub(crate) fn finish_jobs(&mut self) {
+    pub(super) fn finish_jobs(&mut self) {
         if self.jobs.is_empty() {
             return self.ready.jobs.locked().clear();
         }

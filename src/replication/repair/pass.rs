@@ -327,7 +327,6 @@ impl Pass {
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
         let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
         let store = worker.store();
-
         let fence = LazyCell::new(|| store.versions().fence(now));
         let mut repaired = 0;
         for number in 0..self.wanted.len() {

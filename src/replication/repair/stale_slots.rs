@@ -6,8 +6,7 @@
 use super::transfers::TransferOutcome;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_sync::{Locked, Published};
-use ringcached_sync::{SharedSlotSet, SlotSet};
+use ringcached_sync::{Locked, Published, SharedSlotSet, SlotSet};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -224,8 +223,7 @@ impl StaleSlots {
     }
 
     #[cfg(test)]
-    #[must_use]
-    pub fn has(&self, node: NodeId, slot: u32) -> bool {
+    pub(crate) fn has(&self, node: NodeId, slot: u32) -> bool {
         self.look(node, |copies| copies.snapshot().slots.contains(slot)).unwrap_or(false)
     }
 
@@ -346,7 +344,7 @@ mod tests {
     fn a_node_that_is_forgotten_during_its_sync_gets_no_marks_back() {
         let stale = StaleSlots::new(256);
         stale.mark_missed(NODE, [3]);
-        stale.begin_sync(NODE);
+        drop(stale.begin_sync(NODE));
         stale.forget(NODE);
         assert!(!stale.has(NODE, 3) && !stale.is_synced(NODE));
         stale.end_sync(NODE, TransferOutcome::Lost, at(0));

@@ -106,7 +106,6 @@ impl SlotTransfer {
         self.begin_passes(now);
         self.close_idle_links(now);
         let mut next_step = self.step_passes(now, waker);
-
         if self.purge.step(&self.repairs.purges, self.worker.store()) {
             next_step = NextStep::AtOnce;
         }
@@ -227,7 +226,6 @@ impl SlotTransfer {
         }
         let transfers = &self.repairs.transfers;
         let at = self.worker.clock().elapsed();
-
         let took = at.saturating_sub(pass.began());
         let receivers = pass.parts().map(|part| part.node);
         transfers.update_progress(receivers, pass.share_done(&self.worker), took);

@@ -3,8 +3,7 @@
 
 use crate::copies::batch::CopyCall;
 use ringcached_ring::NodeId;
-use ringcached_sync::Locked;
-use ringcached_sync::SlotSet;
+use ringcached_sync::{Locked, SlotSet};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -119,7 +118,7 @@ impl Transfers {
         self.state.locked().check_state
     }
 
-    pub fn end(&self, to: NodeId) {
+    pub(crate) fn end(&self, to: NodeId) {
         self.state.locked().running.remove(&to);
     }
 

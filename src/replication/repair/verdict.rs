@@ -90,14 +90,12 @@ struct Judge<'a> {
 impl Judge<'_> {
     fn wants(&self, theirs: &ListedItem) -> bool {
         let &ListedItem { hash, version, is_tombstone, .. } = theirs;
+        let forgotten =
+            || self.store.replica().forgotten().highest(self.store.replica().slot(hash));
         match self.store.replica().find(hash, self.now, |_, item| listed(hash, item, self.now)) {
             _ if version <= self.floor => false,
             Some(mine) => self.is_older(&mine, theirs),
-            None if version
-                > self.store.replica().forgotten().highest(self.store.replica().slot(hash)) =>
-            {
-                true
-            }
+            None if version > forgotten() => true,
             None => !(self.is_periodic || is_tombstone || (self.may_have_evicted)(theirs)),
         }
     }
@@ -132,7 +130,6 @@ mod tests {
     /// A node that serves all slots, and its only item, which has version 20 and 100 s to live.
     fn node_with_item() -> (Arc<ReplicationParts>, Rc<Worker>, ListedItem) {
         let parts = parts_of(&[NodeId(1), OTHER], &Arc::new(AtomicU64::new(START_MS)));
-
         let worker = Worker::new(&parts, 0);
         let key = worker.router().hashed(Key::new(b"key").unwrap());
         let body =

@@ -68,10 +68,8 @@ impl<'a> Accounting<'a> {
             Op::Get(get) => {
                 // As in memcached, a new item is a hit, and a miss of `mg` is never a touch.
                 let is_hit = response.found().is_some();
-                self.count_for_namespace(
-                    request.key.bytes(),
-                    if is_hit { Counted::Hit } else { Counted::Miss },
-                );
+                let counted = if is_hit { Counted::Hit } else { Counted::Miss };
+                self.count_for_namespace(request.key.bytes(), counted);
                 self.count_read(
                     is_hit,
                     get.touch.is_some() && (is_hit || dialect != Dialect::Meta),
@@ -97,9 +95,8 @@ impl<'a> Accounting<'a> {
         }
         let key = key.bytes();
         self.count_read(value_len.is_some(), false);
-        self.worker
-            .namespaces
-            .count(key, if value_len.is_some() { Counted::Hit } else { Counted::Miss });
+        let counted = if value_len.is_some() { Counted::Hit } else { Counted::Miss };
+        self.worker.namespaces.count(key, counted);
         self.count_prefix_read(key, value_len.is_some());
         if self.is_watched(Topic::Fetchers) {
             self.report_read(key, value_len);

@@ -1,11 +1,10 @@
 //! Executes the requests of one call. They were routed earlier, by another node or before their
 //! batch had to wait, so this node's right to execute them is checked again.
 
-use super::executor::Executor;
 use crate::authority::Primary;
 use crate::copies::batch::SentCopies;
 use crate::worker::Worker;
-use crate::worker::executor::ExecutedRequest;
+use crate::worker::executor::{ExecutedRequest, Executor};
 use ringcached_calls::{CallSet, Replies};
 use ringcached_cluster::PlacedKey;
 use ringcached_namespace::Copies;
