@@ -1,4 +1,4 @@
-//! Who may do what, and how often.
+//! Access control: which clients may do what, and how often.
 //!
 //! This crate owns the [`Users`] with their passwords and [`Rights`], and the [`RateLimits`].
 //!

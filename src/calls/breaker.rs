@@ -118,6 +118,7 @@ impl Breakers {
         Some(removed)
     }
 
+    /// Whether reads avoid a node. Unlike [`Self::may_ask`], this never uses up a probe.
     pub fn is_open(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(Breaker::is_open)
     }

@@ -56,6 +56,7 @@ pub struct CallSet {
 impl CallSet {
     const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
 
+    /// Adds the call with this number in its [`Completion`], unless the set has it.
     pub fn push(&mut self, call: u16) {
         if self.iter().any(|other| other == call) {
             return;
@@ -68,10 +69,12 @@ impl CallSet {
         }
     }
 
+    /// The numbers of the calls, without those that did not fit.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         self.numbers.into_iter().take(self.len.into())
     }
 
+    /// Whether there is no call to wait for.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
@@ -238,14 +241,17 @@ pub struct HeldCall {
 }
 
 impl HeldCall {
+    /// Holds the call with this number, which is going to end with `outcome`.
     pub fn new(completion: Arc<Completion>, number: u16, outcome: CallOutcome) -> Self {
         Self { completion, number, outcome }
     }
 
+    /// Ends the call as lost, so that the writes that wait for it fail.
     pub fn fail(self) {
         self.completion.answer(self.number, CallOutcome::Lost);
     }
 
+    /// Ends the call with the outcome that it was held with.
     pub fn end(self) {
         self.completion.answer(self.number, self.outcome);
     }

@@ -19,7 +19,9 @@ struct CountedLinks {
 /// Bytes of UDP payload.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SentBytes {
+    /// Sent to nodes in this node's zone, or in an unknown one.
     pub in_zone: u64,
+    /// Sent to nodes in other zones.
     pub across_zones: u64,
 }
 

@@ -81,6 +81,7 @@ impl ClusterOverview {
         self.is_serving() && self.phase.is_none()
     }
 
+    /// Whether this node has announced that it serves.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.info.as_ref().is_some_and(|info| info.state == NodeState::Serving)
@@ -88,12 +89,14 @@ impl ClusterOverview {
 }
 
 impl OverviewCell {
+    /// Publishes an overview, and wakes the threads that wait for this node to serve.
     pub fn set(&self, overview: ClusterOverview) {
         let _waiting = self.waiting.locked();
         self.last.publish(overview);
         self.changed.notify_all();
     }
 
+    /// The latest overview. Reading it takes no lock.
     pub fn last(&self) -> Arc<ClusterOverview> {
         Arc::clone(&self.last.load())
     }
@@ -119,11 +122,14 @@ impl OverviewCell {
 /// announcement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InfoVersion {
+    /// The generation of the node that made the announcement.
     pub generation: u64,
+    /// The number of the announcement within that generation.
     pub sequence: u64,
 }
 
 impl InfoVersion {
+    /// The version that an info carries.
     #[must_use]
     pub fn of(info: &NodeInfo) -> Self {
         Self { generation: info.generation, sequence: info.sequence }

@@ -17,6 +17,7 @@ use std::time::Duration;
 /// One other node.
 #[derive(Debug)]
 pub struct Peer {
+    /// Its ID.
     pub node: NodeId,
     /// One link for each lane of this node, by lane number, and one for slot transfers.
     links: Box<[PeerLink]>,
@@ -103,6 +104,7 @@ impl Drop for LockedCalls<'_> {
 /// A call that has failed. It goes to the [`CallObserver`](crate::CallObserver).
 #[derive(Debug)]
 pub struct FailedCall {
+    /// The keys of the writes whose copies it carried.
     pub keys: Vec<KeyHash>,
     /// Whether their writes count although the node may still have the older values.
     pub is_missed: bool,
@@ -127,6 +129,9 @@ impl Peer {
 
     /// Sends a call on the link of a lane, or on the first link if that lane has none. `send`
     /// puts the message with a call number on the link.
+    ///
+    /// # Errors
+    /// If there is no link, or no room for the call. Nothing was sent then.
     #[inline]
     pub fn call(
         &self,
@@ -208,6 +213,9 @@ impl Peer {
     }
 
     /// Ends a call with the outcome that its reply gives. Returns the mirrors that it has invalidated.
+    ///
+    /// # Errors
+    /// If the node has refused the call, or had no room for its copies.
     #[inline]
     pub fn answered(
         &self,
@@ -329,6 +337,7 @@ impl Peer {
         overdue.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
     }
 
+    /// Whether the link for cluster messages is open.
     pub fn is_linked(&self) -> bool {
         self.lock_first().link.as_ref().is_some_and(|link| !link.is_ended())
     }
@@ -350,6 +359,7 @@ impl Peer {
         links.flat_map(numbers).collect()
     }
 
+    /// Whether one of the calls that [`Self::in_flight`] has listed has yet to end.
     pub fn is_in_flight(&self, lane: usize, number: u32) -> bool {
         lock(&self.links[lane]).calls.is_in_flight(number)
     }

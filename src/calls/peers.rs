@@ -1,4 +1,4 @@
-//! The calls to the other nodes, and what is known of them.
+//! The peers of this node, which all threads share: their links, and how well they answer.
 
 use crate::breaker::{BREAKER_FAILURES, Breakers};
 use crate::completion::{CallOutcome, Completion};
@@ -131,6 +131,7 @@ impl Peers {
         &self.wall_clocks
     }
 
+    /// Starts to use a new link. The calls on the one that it replaces are lost.
     pub fn linked(&self, link: &Arc<Link>) {
         let node = link.node();
         let peer = self.get_or_add(node);
@@ -148,6 +149,7 @@ impl Peers {
         self.traffic.sums(|node| overview.is_in_other_zone(node))
     }
 
+    /// Stops using a link that has ended. The calls on it are lost.
     pub fn unlinked(&self, link: &Arc<Link>) {
         self.traffic.remove(link, self.overviews.last().is_in_other_zone(link.node()));
         if let Some(peer) = self.get(link.node()) {

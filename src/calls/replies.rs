@@ -27,11 +27,14 @@ enum KeptValue {
 /// The value in a reply.
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
+    /// A value that is cheap to copy.
     Small(&'a [u8]),
+    /// A value whose memory should be shared instead.
     Large(&'a Bytes),
 }
 
 impl Value<'_> {
+    /// The length in bytes.
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -102,14 +105,17 @@ impl Replies {
         self.list[position] = reply.map_value(|()| KeptValue::Small(0..0));
     }
 
+    /// Names the owners that were [left out](Self::left_out).
     pub fn set_left_out(&mut self, owners: Vec<NodeId>) {
         self.left_out = owners;
     }
 
+    /// The owners that lack the writes, because the node that executed them considers them down.
     pub fn left_out(&self) -> &[NodeId] {
         &self.left_out
     }
 
+    /// The number of replies.
     pub fn len(&self) -> usize {
         self.list.len()
     }

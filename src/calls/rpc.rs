@@ -67,10 +67,12 @@ impl Rpc {
         &self.peers
     }
 
+    /// This thread's timers. They only fire if the thread [runs](WorkerTimers::run) them.
     pub fn timers(&self) -> &Rc<WorkerTimers> {
         &self.timers
     }
 
+    /// This thread's share of the memory for the values in replies.
     pub fn reply_memory(&self) -> &ReplyMemory {
         &self.reply_memory
     }
@@ -209,6 +211,9 @@ impl Rpc {
 
 /// Sends a message at once. One with `large_values` shares their memory, and later messages may
 /// overtake it.
+///
+/// # Errors
+/// If the link has ended or is full. Nothing was sent then.
 pub fn send_message(
     link: &Link,
     message: &Message<'_>,

@@ -59,6 +59,7 @@ pub struct Timer {
 }
 
 impl Timer {
+    /// Creates a timer that is not set yet.
     pub fn new(timers: &Rc<WorkerTimers>) -> Self {
         let entry = timers.free.borrow_mut().pop().unwrap_or_else(|| {
             let mut entries = timers.entries.borrow_mut();

@@ -30,6 +30,7 @@ impl WallClocks {
         samples.truncate(SAMPLES_MAX);
     }
 
+    /// Leaves a node out of the comparison, until it announces its clock again.
     pub fn forget(&self, node: NodeId) {
         self.0.locked().remove(&node);
     }

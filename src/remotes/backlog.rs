@@ -15,6 +15,7 @@ pub struct Invalidation {
     pub number: u64,
     /// When the change was made.
     pub made: Timestamp,
+    /// What was done to the key, which decides the targets that are told.
     pub change: KeyChange,
     /// The key, or the prefix of a flush. None for a flush of all keys that the target is told about.
     pub key: Option<Arc<[u8]>>,

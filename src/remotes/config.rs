@@ -89,6 +89,7 @@ impl RemotesConfig {
         self.targets().len()
     }
 
+    /// One target for each region, and one for each server of a fleet.
     pub fn targets(&self) -> Vec<RemoteTarget> {
         let mut targets = Vec::new();
         for remote in self.remotes.iter().cloned().map(Arc::new) {
@@ -122,6 +123,7 @@ impl RemoteTarget {
         self.id
     }
 
+    /// The remote that it is, or is a server of.
     #[must_use]
     pub fn remote(&self) -> &Remote {
         &self.remote
@@ -172,6 +174,7 @@ impl RemoteTarget {
         self.wants(None, KeyChange::Overwrite) && !self.wants(None, KeyChange::Other)
     }
 
+    /// How long it has to answer a lookup. None if it is not asked for missing keys.
     #[must_use]
     pub fn read_through(&self) -> Option<Duration> {
         match self.remote.kind {

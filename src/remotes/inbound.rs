@@ -22,9 +22,12 @@ pub(crate) struct Inbound {
     drops: u64,
 }
 
+/// Why the keys that are shared with a region have to be dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StaleReason {
+    /// Its invalidations are this far behind, which is more than allowed.
     Lag(Duration),
+    /// All its nodes have restarted, so it may have lost invalidations.
     Restart,
 }
 

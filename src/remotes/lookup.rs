@@ -43,10 +43,12 @@ impl LookupSource {
         Self { target, lookups, timeout, is_slow: AtomicBool::new(false) }
     }
 
+    /// The [ID](crate::RemoteTarget::id) of the server.
     pub fn target(&self) -> u64 {
         self.target
     }
 
+    /// Whether it has kept clients waiting, and has not answered a heartbeat in time since.
     pub fn is_slow(&self) -> bool {
         self.is_slow.load(Ordering::Relaxed)
     }

@@ -63,6 +63,7 @@ pub struct ClusterFacts {
     pub owners: Vec<NodeId>,
     /// The other nodes that execute writes.
     pub executing: Vec<NodeId>,
+    /// The number of nodes that keep each item.
     pub copies: usize,
     /// Whether this node serves, and is in touch with a majority. If not, silence proves nothing.
     pub is_in_touch: bool,

@@ -77,6 +77,7 @@ impl RemotesState {
 }
 
 impl Remotes {
+    /// Creates an outbox without targets, for a process that has `started` then.
     #[must_use]
     pub fn new(started: Timestamp) -> Self {
         let outbox = RemoteOutbox::new(started);
@@ -122,6 +123,7 @@ impl Remotes {
         set(&self.reads_through, |target| target.read_through().is_some());
     }
 
+    /// Whether any remote is configured. If not, writes need not be queued.
     #[inline]
     pub fn has_targets(&self) -> bool {
         self.has_targets.load(Ordering::Relaxed)
@@ -139,6 +141,7 @@ impl Remotes {
         self.reads_through.load(Ordering::Relaxed)
     }
 
+    /// The configured regions, and the servers of the fleets.
     pub fn targets(&self) -> Vec<RemoteTarget> {
         self.state().outbox.targets().cloned().collect()
     }
@@ -230,6 +233,7 @@ impl Remotes {
         self.state().outbox.set_error(target, error)
     }
 
+    /// Whether all targets have acknowledged everything that this node has queued.
     pub fn is_delivered(&self) -> bool {
         self.state().outbox.is_empty()
     }
@@ -257,6 +261,8 @@ impl Remotes {
         self.state().outbox.report(now)
     }
 
+    /// Takes another node's [report](Self::report). The next tick returns any events that it
+    /// causes.
     pub fn receive_report(&self, from: NodeId, report: &OutboxReport, now: Timestamp) {
         if self.has_targets() {
             let mut state = self.state();
@@ -276,6 +282,7 @@ impl Remotes {
         self.state().outbox.progress(target, now)
     }
 
+    /// Records how far a region has got with its invalidations for this cluster.
     pub fn receive_heartbeat(&self, heartbeat: RegionHeartbeat<'_>, now: Timestamp) {
         let current_until = now - Duration::from_millis(heartbeat.lag_ms);
         let region = RemoteTarget::id_of(heartbeat.name);
@@ -283,13 +290,15 @@ impl Remotes {
         outbox.receive_heartbeat(region, current_until, heartbeat.history);
     }
 
+    /// The state of each target, for operators.
     pub fn reports(&self, now: Timestamp) -> Vec<RemoteReport> {
         self.state().outbox.reports(now)
     }
 
     // Stops and restarts.
 
-    /// Does what [`RemoteOutbox::close`] does, and returns the possible heirs.
+    /// Takes no more entries from other nodes, and returns those that may take over its own. Call
+    /// it once this node executes nothing any more.
     pub fn close(&self, live: &[NodeId], now: Timestamp) -> Vec<NodeId> {
         let mut state = self.state();
         state.queue_due_flush(now);
@@ -305,12 +314,12 @@ impl Remotes {
         self.state().outbox.portions().next()
     }
 
-    /// See [`RemoteOutbox::release`].
+    /// Drops the entries up to a number, because an heir has them.
     pub fn release(&self, target: u64, last: u64) {
         self.state().outbox.release(target, last);
     }
 
-    /// See [`RemoteOutbox::inherit`].
+    /// Takes over entries of a node that stops. Returns whether it did.
     pub fn inherit(&self, portion: &OutboxEntries, now: Timestamp) -> bool {
         let mut state = self.state();
         let is_taken = state.outbox.inherit(portion, now);

@@ -24,7 +24,7 @@ impl ClusterClock {
         self.store.versions().version_time(self.clock.now())
     }
 
-    /// The same in milliseconds since 1970.
+    /// The cluster's time in milliseconds since 1970.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.now().unix_ms()

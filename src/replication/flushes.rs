@@ -137,7 +137,7 @@ impl Flushes {
         self.apply(&order.floors());
     }
 
-    /// Calls these nodes.
+    /// Sends a flush to these nodes: its first round with a `proposal`, and its second without.
     pub fn send(
         &self,
         order: &FlushOrder,
@@ -292,7 +292,7 @@ fn encode(keys: &KeyPrefixes, floor: Version) -> Vec<u8> {
     list
 }
 
-/// The list of what [`Store::prefix_floors_since`] shows.
+/// Encodes the floors of prefixes that were raised since the store had counted this many `flushes`.
 pub fn encode_floors_since(store: &Store, flushes: u64) -> Vec<u8> {
     let mut list = Vec::new();
     store.flushes().prefix_floors_since(flushes, &mut |prefix, floor| {

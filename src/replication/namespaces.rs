@@ -56,6 +56,7 @@ impl Namespaces {
         }
     }
 
+    /// The namespaces in force.
     pub fn table(&self) -> Arc<NamespaceTable> {
         Arc::clone(&self.table.load())
     }
@@ -65,10 +66,12 @@ impl Namespaces {
         self.state.locked().copies_added_at
     }
 
+    /// The namespaces in this node's configuration, which may not be in force yet.
     pub fn configured(&self) -> NamespaceList {
         self.state.locked().configured.clone()
     }
 
+    /// Replaces the configured namespaces. They take effect once they are [followed](Self::follow).
     pub fn configure(&self, list: NamespaceList) {
         self.state.locked().configured = list;
     }
@@ -141,6 +144,7 @@ impl Namespaces {
         NamespaceId::all().zip(store.namespace_stats()).map(totals).collect()
     }
 
+    /// Counts a read that this process answers without a connection, on any thread.
     pub fn count_local_read(&self, key: &[u8], counted: Counted) {
         self.local_reads.own().of(self.table.load().of_key(key), counted).add(1);
     }

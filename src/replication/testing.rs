@@ -16,6 +16,7 @@ use ringcached_telemetry::{Clock, TelemetryConfig, TelemetryParts, Threads};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The time at which tests begin, in milliseconds since 1970.
 pub const START_MS: u64 = 1_800_000_000_000;
 
 /// The first of `nodes`, in a cluster where every node is alive and owns every key.

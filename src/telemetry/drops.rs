@@ -22,10 +22,12 @@ struct DropTotal {
 }
 
 impl RecentDrops {
+    /// Adds items that were counted as they were dropped.
     pub fn add(&self, items: u64, reason: &str, now: Timestamp) {
         self.merge(reason, &DropTotal { last_at: now, items, is_estimate: false });
     }
 
+    /// Adds an estimated number of items, which makes the reason's total an estimate too.
     pub fn add_estimate(&self, items: u64, reason: &str, now: Timestamp) {
         self.merge(reason, &DropTotal { last_at: now, items, is_estimate: true });
     }
@@ -39,6 +41,7 @@ impl RecentDrops {
         total.is_estimate |= new.is_estimate;
     }
 
+    /// The total for each reason that has occurred in the last ten minutes.
     pub fn reports(&self, now: Timestamp) -> Vec<DropReport> {
         let drops = self.0.locked();
         let recent = drops.iter().filter(|(_, total)| now < total.last_at + REPORTED_FOR);

@@ -10,6 +10,7 @@ use std::time::Duration;
 pub struct FailureTotals(Vec<FailureReport>);
 
 impl FailureTotals {
+    /// Takes a reading from counts that have never been reset.
     #[must_use]
     pub fn new(clients: &Sums, connections: &ConnectionCount, uptime: Duration) -> Self {
         let of_connections = [

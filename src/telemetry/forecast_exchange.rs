@@ -23,22 +23,31 @@ pub struct ForecastExchange {
 /// The contents of a [`SampledAccesses`].
 #[derive(Debug)]
 pub struct SampleBatch {
+    /// The share of the keys that this batch covers.
     pub rate: SampleRate,
+    /// The sample that the sender wants of its own keys.
     pub wanted_rate: SampleRate,
+    /// Whether the sample costs the sender too much, so that the receiver should halve it.
     pub are_too_many: bool,
+    /// The requests, as [`KeyAccess`](ringcached_forecast::KeyAccess) encodes them.
     pub accesses: Vec<u8>,
 }
 
+/// The outcome of the forecast's latest round.
 #[derive(Clone, Debug, Default)]
 pub struct ForecastResults {
+    /// The share of the keys that is simulated.
     pub rate: SampleRate,
     /// By the name of the namespace.
     pub counts: Vec<(String, SampleCounts)>,
+    /// The real and the simulated hit rates of each namespace.
     pub inputs: Vec<ForecastInput>,
+    /// The key prefixes that fill the memory fastest.
     pub prefix_loads: Vec<PrefixLoad>,
 }
 
 impl ForecastExchange {
+    /// Keeps another node's batch for the next round, unless too many are waiting.
     pub fn receive(&self, from: NodeId, message: &SampledAccesses<'_>) {
         let mut inbox = self.inbox.locked();
         let bytes: usize = inbox.iter().map(|(_, batch)| batch.accesses.len()).sum();
@@ -53,20 +62,24 @@ impl ForecastExchange {
         }
     }
 
+    /// Takes the batches that have arrived since the last call, each with its sender.
     pub fn take_received(&self) -> Vec<(NodeId, SampleBatch)> {
         mem::take(&mut *self.inbox.locked())
     }
 
+    /// Replaces the results at the end of a round.
     pub fn publish(&self, results: ForecastResults) {
         *self.results.locked() = results;
     }
 
+    /// The latest results, which are empty before the first round.
     pub fn results(&self) -> ForecastResults {
         self.results.locked().clone()
     }
 }
 
 impl SampleBatch {
+    /// The message that takes this batch to another node.
     #[must_use]
     pub fn to_message(&self) -> SampledAccesses<'_> {
         SampledAccesses {

@@ -12,7 +12,7 @@ use std::array;
 #[derive(Debug)]
 pub(crate) struct Histogram<const N: usize>([Counter; N]);
 
-/// The counts of a [`Histogram`] at one moment.
+/// The counts of a histogram at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketCounts<const N: usize>(pub [u64; N]);
 
@@ -40,6 +40,7 @@ impl<const N: usize> BucketCounts<N> {
         Self(array::from_fn(|number| self.0[number] + other.0[number]))
     }
 
+    /// The sum of all buckets.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.0.iter().sum()

@@ -37,10 +37,13 @@ const PAST_SECONDS: u32 = 4;
 /// A sampled request.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestSample<'a> {
+    /// The hash by which the sketches tell keys apart.
     pub hash: KeyHash,
+    /// The key, for reports.
     pub key: &'a [u8],
     /// The length of the value; none if there is no item.
     pub value_len: Option<u64>,
+    /// What the request does.
     pub op: SampledOp,
     /// The requests that this one stands for: itself, and those since the last sample.
     pub requests: u64,
@@ -49,15 +52,18 @@ pub struct RequestSample<'a> {
 /// The kind of a sampled request.
 #[derive(Clone, Copy, Debug)]
 pub enum SampledOp {
+    /// A read of this node's store.
     Read,
     /// A read that a mirror answers with a value of this length.
     MirrorRead(usize),
     /// Writes a value of this length.
     Store(usize),
+    /// A delete, a touch, an increment or a decrement.
     Other,
 }
 
 impl SampledOp {
+    /// The kind of an operation on this node's store.
     #[must_use]
     pub fn of(op: &Op<'_>) -> Self {
         match op {

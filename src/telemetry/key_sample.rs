@@ -54,6 +54,7 @@ impl KeySample {
         hash.0 & self.mask.load(Ordering::Relaxed) == 0
     }
 
+    /// The sample of the thread with this number.
     pub fn of_worker(&self, worker: usize) -> &WorkerSample {
         &self.workers[worker]
     }
@@ -68,6 +69,7 @@ impl KeySample {
         self.mask.load(Ordering::Relaxed) + 1
     }
 
+    /// Changes the share of the keys that is sampled from now on.
     pub fn set_rate(&self, rate: SampleRate) {
         self.mask.store(rate.mask(), Ordering::Relaxed);
     }
@@ -93,6 +95,7 @@ impl WorkerSample {
         }
     }
 
+    /// Adds a request for a sampled key, if it would affect a simulated cache.
     pub fn add(&self, request: &Request<'_>, response: &Response, now: Timestamp) {
         if !self.admits(request.key.hash, now) {
             return;

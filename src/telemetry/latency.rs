@@ -67,15 +67,19 @@ pub struct BatchMarks {
 }
 
 impl BatchMarks {
+    /// Starts from the present counts, so that earlier requests are not timed.
     pub fn new(counters: &Counters) -> Self {
         Self { ready_since: Cell::default(), recorded: Cell::new(RequestCounts::of(counters)) }
     }
 
+    /// Sets when the input of the next batch was found ready, if it has waited since.
     #[inline]
     pub fn set_ready_since(&self, since: Option<Instant>) {
         self.ready_since.set(since);
     }
 
+    /// Takes the time that was [set](Self::set_ready_since), so that only one batch counts the
+    /// wait.
     #[inline]
     pub fn take_ready_since(&self) -> Option<Instant> {
         self.ready_since.take()
@@ -188,8 +192,11 @@ impl LatencySum {
 /// A [`LatencySum`] with its group of commands and its path.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandLatencies {
+    /// One of [`COMMANDS`].
     pub command: &'static str,
+    /// Whether the requests waited for other nodes.
     pub path: RequestPath,
+    /// Their latencies on all workers.
     pub sum: LatencySum,
 }
 

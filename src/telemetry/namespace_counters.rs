@@ -7,7 +7,9 @@ use ringcached_store::NamespaceStats;
 /// How a request counts for its namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Counted {
+    /// A read that found no item.
     Miss,
+    /// A read that found an item.
     Hit,
     /// Anything but a read.
     Write,
@@ -21,6 +23,7 @@ pub enum Counted {
 pub struct NamespaceCounters([[Counter; 4]; NAMESPACE_IDS]);
 
 impl NamespaceCounters {
+    /// The counter for one kind of request in a namespace.
     #[inline]
     pub fn of(&self, id: NamespaceId, counted: Counted) -> &Counter {
         &self.0[id.index()][counted as usize]
@@ -36,10 +39,15 @@ impl Default for NamespaceCounters {
 /// The figures of one namespace on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceTotals {
+    /// Reads that found an item.
     pub hits: u64,
+    /// Reads that found none.
     pub misses: u64,
+    /// Executed requests other than reads.
     pub writes: u64,
+    /// Requests that were not executed.
     pub errors: u64,
+    /// What the store holds of the namespace, and what it has evicted or refused.
     pub stored: NamespaceStats,
 }
 

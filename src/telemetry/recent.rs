@@ -31,10 +31,13 @@ pub struct CounterSample {
     pub peers: Sums,
     /// Grows while the node sends items to other owners, or deletes those that it no longer owns.
     pub rebalance_steps: u64,
+    /// Failed requests and connections, by reason.
     pub failures: FailureTotals,
+    /// The sizes and counts of the store.
     pub store: StoreStats,
     /// By the index of their numbers.
     pub namespaces: Vec<NamespaceTotals>,
+    /// The histogram of each group of commands on each path.
     pub latencies: Vec<CommandLatencies>,
 }
 

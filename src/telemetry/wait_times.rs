@@ -73,6 +73,7 @@ impl WaitTimes {
         self.histograms.own().bucket(class_of(took.as_micros() as u64)).add(1);
     }
 
+    /// The batches of all threads since the start.
     pub fn counts(&self) -> WaitHistogram {
         self.histograms.all().fold(WaitHistogram::default(), |sum, one| sum.and(&one.counts()))
     }

@@ -87,6 +87,7 @@ pub struct Allowance {
 }
 
 impl RateLimits {
+    /// Starts with these limits, and with full buckets.
     #[must_use]
     pub fn new(requests_per_s: RequestsPerS) -> Self {
         let limits = Self::default();

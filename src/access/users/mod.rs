@@ -53,6 +53,7 @@ struct SharedUsers {
 
 /// A user with what its connections share.
 pub struct ActiveUser {
+    /// The user as it was configured.
     pub user: User,
     /// Whether these are the rights of clients that did not log in.
     pub is_default: bool,

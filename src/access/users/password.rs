@@ -26,7 +26,7 @@ pub enum PasswordHashError {
     /// The text is no hash by argon2id in the PHC format.
     #[error("not an argon2id hash")]
     Invalid,
-    /// A check would take more than [`PASSWORD_HASH_KIB_MAX`].
+    /// A check would write more than a gibibyte, and hold up other logins for too long.
     #[error(
         "this hash is too expensive: its memory cost times its passes exceeds {} MiB",
         PASSWORD_HASH_KIB_MAX >> 10
@@ -38,7 +38,7 @@ impl Password {
     /// Parses a hash in the PHC format, such as [`hash_password`] returns.
     ///
     /// # Errors
-    /// See `PasswordHashError`.
+    /// See [`PasswordHashError`].
     pub fn parse_hash(text: &str) -> Result<Self, PasswordHashError> {
         let hash = PasswordHash::new(text).map_err(|_| PasswordHashError::Invalid)?;
         let params = Params::try_from(&hash).map_err(|_| PasswordHashError::Invalid)?;

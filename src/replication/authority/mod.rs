@@ -31,7 +31,9 @@ pub struct Authority {
 /// The node that may execute any request for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Primary {
+    /// This node, which has the leases that it needs.
     Me,
+    /// Another node, according to the view.
     Other(NodeId),
     /// No node at the moment, because a lease has run out or has yet to.
     NoneYet,
@@ -157,6 +159,7 @@ impl Authority {
         self.stalls.has_ticked_lately(now)
     }
 
+    /// When this node last resumed after a stall. That is `now` if it has not ticked since.
     #[inline]
     pub fn resumed_at(&self, now: Timestamp) -> Timestamp {
         self.stalls.resumed_at(now)
@@ -167,7 +170,7 @@ impl Authority {
         self.held_back.add(slots);
     }
 
-    /// Lets it execute in all of them.
+    /// Lets this node execute in all slots that were held back.
     pub fn release_held_back(&self) {
         self.held_back.clear();
     }
@@ -182,7 +185,7 @@ impl Authority {
         self.lacks_write_quorum.load(Ordering::Relaxed)
     }
 
-    /// Returns the previous value.
+    /// Makes this node refuse writes, or accept them again. Returns whether it refused them before.
     pub fn set_lacks_write_quorum(&self, lacks: bool) -> bool {
         self.lacks_write_quorum.swap(lacks, Ordering::Relaxed)
     }

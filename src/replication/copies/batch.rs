@@ -345,7 +345,9 @@ impl CopyCall {
 /// as stale.
 #[derive(Debug)]
 pub struct SentCopies {
+    /// The outcomes of the calls that carry the copies.
     pub completion: Arc<Completion>,
+    /// When they were sent.
     pub at: Timestamp,
     receivers: SmallVec<[NodeId; 2]>,
     bytes: usize,

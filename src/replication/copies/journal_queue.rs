@@ -35,7 +35,9 @@ const UNATTENDED_BYTES_MAX: usize = 2 << 20;
 /// Writes that some nodes lack.
 #[derive(Debug, Default)]
 pub struct MissedWrites {
+    /// The keys that were written, possibly with repeats.
     pub keys: Vec<KeyHash>,
+    /// The prefixes that were flushed. The empty one stands for all items.
     pub flushed_prefixes: BTreeSet<Box<[u8]>>,
     /// Nodes that may still count as present, although a copy hasn't reached them.
     pub missed_by: Vec<NodeId>,
@@ -89,6 +91,8 @@ impl JournalQueue {
         &self.slots
     }
 
+    /// Queues the keys of some writes, with the node that has missed them if it is known. If a
+    /// `call` keeps their client waiting, the control thread is woken.
     #[cold]
     pub fn add(
         &self,
@@ -123,6 +127,7 @@ impl JournalQueue {
         }
     }
 
+    /// Takes everything that was queued. The caller has to end the calls among it.
     pub fn take(&self) -> MissedWrites {
         self.is_awaited.store(false, Ordering::SeqCst);
         let mut all = MissedWrites::default();
@@ -137,6 +142,7 @@ impl JournalQueue {
         all
     }
 
+    /// Whether a client may be waiting for one of the queued writes.
     pub fn is_awaited(&self) -> bool {
         self.is_awaited.load(Ordering::SeqCst)
     }

@@ -53,6 +53,7 @@ impl Trust {
         admits
     }
 
+    /// Whether this node hears two others that have lost each other.
     #[inline]
     pub fn is_bridge(&self) -> bool {
         self.is_bridge.load(Ordering::Acquire)
@@ -91,6 +92,7 @@ impl Trust {
         }
     }
 
+    /// Whether any of the nodes that are meant has yet to be asked for its values again.
     pub fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
         self.turned_away.load().iter().copied().any(is_meant)
     }

@@ -57,9 +57,13 @@ pub struct MirrorFetch {
 /// What another node has answered to a [`MirrorFetch`].
 #[derive(Clone, Copy, Debug)]
 pub struct FetchedItem<'a> {
+    /// The node that has answered.
     pub source: NodeId,
+    /// The item's flags, CAS token and time to live.
     pub facts: ItemFacts,
+    /// The item's version, and for how long the source announces its changes.
     pub terms: MirrorTerms,
+    /// The value from the reply, or from the held mirror if it has not changed.
     pub value: Value<'a>,
 }
 
@@ -82,6 +86,7 @@ impl Mirror {
         Response { outcome, item: Some(facts), old_ttl: Some(ttl) }
     }
 
+    /// The item's value as it was fetched.
     #[inline]
     pub fn value(&self) -> Value<'_> {
         match &self.large_value {

@@ -47,9 +47,11 @@ struct MirrorTables {
 /// The circumstances of a read that arrives at a node other than the primary of its key.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyAccess {
+    /// The present primary of the key. A mirror from any other node is not current.
     pub primary: NodeId,
     /// Whether the key's owners acknowledge no write without telling this node.
     pub has_read_lease: bool,
+    /// The time of the read.
     pub now: Timestamp,
 }
 
@@ -60,6 +62,7 @@ pub enum MirrorLookup<'a> {
     Current(MirrorHit<'a>),
     /// The read has to be forwarded, and its result is worth keeping.
     Fetch(MirrorFetch),
+    /// Nothing: the read has to be forwarded as usual.
     NotMirrored,
 }
 
@@ -116,10 +119,12 @@ impl Mirrors {
         }
     }
 
+    /// The number of mirrors, current or not.
     pub fn count(&self) -> usize {
         self.tables.get().map_or(0, |tables| tables.items.len())
     }
 
+    /// The memory of the mirrors and their tables.
     pub fn bytes(&self) -> u64 {
         self.tables.get().map_or(0, |tables| tables.items.bytes() + tables.fixed_bytes())
     }

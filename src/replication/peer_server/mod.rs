@@ -249,6 +249,9 @@ fn hashes_of(reads: RecentReads<'_>) -> Result<Vec<KeyHash>, InvalidMessage> {
 }
 
 /// Decodes at most `max` words of eight bytes.
+///
+/// # Errors
+/// If there are more, or the last one is incomplete.
 pub fn decode_words(bytes: &[u8], max: usize) -> Result<Vec<u64>, InvalidMessage> {
     let (words, rest) = bytes.as_chunks();
     let is_valid = rest.is_empty() && words.len() <= max;

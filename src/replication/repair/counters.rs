@@ -13,13 +13,16 @@ pub struct SyncCounters {
 /// The values of [`SyncCounters`].
 #[derive(Clone, Copy, Debug)]
 pub struct SyncCounts {
+    /// Slots whose digests were compared with another node's.
     pub slots_compared: u64,
+    /// Those of them that differed.
     pub slots_differing: u64,
     /// Items that a periodic check has sent.
     pub items_repaired: u64,
 }
 
 impl SyncCounters {
+    /// Counts a comparison of digests.
     pub fn count_compared(&self, slots: u32, differing: u32) {
         self.compared.fetch_add(slots.into(), Ordering::Relaxed);
         self.differing.fetch_add(differing.into(), Ordering::Relaxed);
@@ -29,6 +32,7 @@ impl SyncCounters {
         self.repaired.fetch_add(items, Ordering::Relaxed);
     }
 
+    /// The totals so far.
     pub fn counts(&self) -> SyncCounts {
         SyncCounts {
             slots_compared: self.compared.load(Ordering::Relaxed),

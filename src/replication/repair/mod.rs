@@ -9,7 +9,6 @@
 //!
 //! A sync only adds copies. The epochs have removed the outdated ones before it begins.
 //!
-//!
 //! The controller decides when a sync begins, and does the first step. [`transfer`] does the second on
 //! a thread of its own.
 
@@ -63,6 +62,8 @@ impl Repairs {
         Version(self.incomplete_below.load(Ordering::Relaxed))
     }
 
+    /// Records that this node may never have had the items below a version, so that a sync does not
+    /// take them for evicted.
     pub fn set_incomplete_below(&self, version: Version) {
         self.incomplete_below.store(version.0, Ordering::Relaxed);
     }
@@ -72,6 +73,7 @@ impl Repairs {
         Version(self.last_own_version.load(Ordering::Relaxed))
     }
 
+    /// Records the newest version that this node has as it starts, or stops executing.
     pub fn set_last_own_version(&self, version: Version) {
         self.last_own_version.store(version.0, Ordering::Relaxed);
     }

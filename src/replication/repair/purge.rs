@@ -25,6 +25,7 @@ impl Purges {
         self.for_remotes.load(Ordering::Relaxed)
     }
 
+    /// Adds to [`Self::dropped_for_remotes`].
     pub fn count_for_remote(&self, items: u64) {
         self.for_remotes.fetch_add(items, Ordering::Relaxed);
     }
@@ -34,6 +35,7 @@ impl Purges {
         self.hidden_slots.load(Ordering::Relaxed)
     }
 
+    /// Publishes the number of [hidden slots](Self::hidden_slots).
     pub fn set_hidden_slots(&self, slots: u64) {
         self.hidden_slots.store(slots, Ordering::Relaxed);
     }
@@ -43,6 +45,7 @@ impl Purges {
         self.requested.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Whether a whole walk has followed the last request.
     pub fn are_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.requested.load(Ordering::Acquire)
     }

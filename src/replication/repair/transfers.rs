@@ -34,7 +34,9 @@ struct TransferState {
 /// What has become of the last periodic check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CheckState {
+    /// It was requested, and has not ended.
     Running,
+    /// It has ended, or there has been none yet.
     #[default]
     Done,
     /// It gave way to a more urgent transfer.
@@ -61,6 +63,7 @@ pub struct TransferProgress {
 }
 
 impl TransferProgress {
+    /// A transfer that has sent nothing yet.
     #[must_use]
     pub fn new(to: NodeId, slots: u32) -> Self {
         Self { to, slots, share_done: 0.0, items: 0, bytes: 0, bytes_per_s: 0, left_s: None }
@@ -114,6 +117,7 @@ impl Transfers {
         self.state.locked().check_state = state;
     }
 
+    /// What has become of the last periodic check.
     pub fn check_state(&self) -> CheckState {
         self.state.locked().check_state
     }
@@ -155,6 +159,7 @@ impl Transfers {
         self.bytes_per_s.store(bytes_per_s.unwrap_or(0), Ordering::Relaxed);
     }
 
+    /// Lists these transfers as running.
     pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
         self.state.locked().running.extend(running.map(|progress| (progress.to, progress)));
     }
@@ -217,6 +222,7 @@ pub enum SyncReason {
 /// The slots of one sync, after the comparison of their digests.
 #[derive(Clone, Debug, Default)]
 pub struct SyncScope {
+    /// Why they are synced, which decides how urgent it is.
     pub reason: SyncReason,
     /// All slots of the sync.
     pub slots: SlotSet,

@@ -23,14 +23,18 @@ pub struct Accounting<'a> {
 /// memcached counts some requests differently, depending on how the client has put them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
+    /// A text command such as `get` or `set`.
     Classic,
+    /// A meta command such as `mg` or `ms`.
     Meta,
+    /// A command of the binary protocol.
     Binary,
     /// No client has sent the request, so it does not count.
     Internal,
 }
 
 impl Dialect {
+    /// The dialect of a request whose reply has this format.
     #[inline]
     #[must_use]
     pub fn of(format: &ReplyFormat<'_>) -> Self {

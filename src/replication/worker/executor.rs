@@ -92,6 +92,9 @@ impl<'a> Executor<'a> {
     ///
     /// If the response [has a value](Response::has_value), `take_value` is called while the item is
     /// locked. A large value in the request is stored without a copy if it is `shared`.
+    ///
+    /// # Errors
+    /// If only the primary can answer the request, and the role is another one.
     #[expect(clippy::inline_always, reason = "the response is large, and a return copies it")]
     #[inline(always)]
     pub fn execute(

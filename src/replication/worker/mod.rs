@@ -35,7 +35,8 @@ use std::sync::Arc;
 /// One thread's own state: its router, its calls with their timers and memory credit, its buffers,
 /// its log of reads and its counters. The thread's sessions and its lane use the same one.
 ///
-/// Requests are handled in [batches](Self::begin_batch), and executed by an [`Executor`].
+/// Requests are handled in [batches](Self::begin_batch), and executed by an
+/// [`Executor`](crate::Executor).
 pub struct Worker {
     number: usize,
     router: Rc<Router>,
@@ -49,14 +50,14 @@ pub struct Worker {
     sampler: Sampler,
     batch: CurrentBatch,
 
-    // Who decides what a batch may do.
+    // The parts that decide what a batch may do.
     clock: Arc<Clock>,
     authority: Arc<Authority>,
     trust: Arc<Trust>,
     batches: Arc<ActiveBatches>,
     heartbeats: Arc<Heartbeats>,
 
-    // Who hears of what it has done.
+    // The parts that hear of what it has done.
     replicator: Replicator,
     remotes: Arc<Remotes>,
     watch: Arc<Watchers>,
@@ -113,7 +114,7 @@ impl Worker {
     }
 
     /// Begins a batch: this thread uses one cluster view until the guard is dropped. The batch's
-    /// [`Executor`] has to end before that.
+    /// [`Executor`](crate::Executor) has to end before that.
     #[inline]
     pub fn begin_batch(&self) -> BatchGuard<'_> {
         self.batch.began.set(self.clock.now());

@@ -32,6 +32,8 @@ pub struct ReplyBuilder<'a> {
 type AwaitedCopies = SmallVec<[(usize, CallSet); 1]>;
 
 impl<'a> ReplyBuilder<'a> {
+    /// Begins a call in the worker's current batch. Requests are postponed if their values would
+    /// take the replies beyond `room_bytes`.
     pub fn new(worker: &'a Worker, role: Role, room_bytes: usize) -> Self {
         let replies = Replies::default();
         Self {
