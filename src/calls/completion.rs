@@ -35,6 +35,7 @@ pub enum CallOutcome {
 
 impl CallOutcome {
     /// The replies, if the other node executed the requests.
+    #[inline]
     #[must_use]
     pub fn replies(&self) -> Option<&Replies> {
         match self {
@@ -57,6 +58,7 @@ impl CallSet {
     const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
 
     /// Adds the call with this number in its [`Completion`], unless the set has it.
+    #[inline]
     pub fn push(&mut self, call: u16) {
         if self.iter().any(|other| other == call) {
             return;
@@ -70,11 +72,13 @@ impl CallSet {
     }
 
     /// The numbers of the calls, without those that did not fit.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         self.numbers.into_iter().take(self.len.into())
     }
 
     /// Whether there is no call to wait for.
+    #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0

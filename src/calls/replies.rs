@@ -35,6 +35,7 @@ pub enum Value<'a> {
 
 impl Value<'_> {
     /// The length in bytes.
+    #[inline]
     #[must_use]
     pub fn len(self) -> usize {
         match self {
@@ -126,6 +127,7 @@ impl Replies {
     }
 
     /// The bytes of all values together.
+    #[inline]
     pub fn value_bytes(&self) -> usize {
         self.value_bytes
     }

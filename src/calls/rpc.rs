@@ -68,11 +68,13 @@ impl Rpc {
     }
 
     /// This thread's timers. They only fire if the thread [runs](WorkerTimers::run) them.
+    #[inline]
     pub fn timers(&self) -> &Rc<WorkerTimers> {
         &self.timers
     }
 
     /// This thread's share of the memory for the values in replies.
+    #[inline]
     pub fn reply_memory(&self) -> &ReplyMemory {
         &self.reply_memory
     }

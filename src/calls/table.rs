@@ -29,6 +29,7 @@ pub struct Call {
 
 impl Call {
     /// A call without copies or requests, which is this one among those of a completion.
+    #[inline]
     pub fn awaited_by(completion: &Arc<Completion>, number: u16, now: Timestamp) -> Self {
         Self {
             waiter: (Arc::clone(completion), number),

@@ -19,10 +19,12 @@ impl Hasher for AlreadyHashed {
         unreachable!("a key's hash is one word");
     }
 
+    #[inline]
     fn write_u64(&mut self, hash: u64) {
         self.0 = hash;
     }
 
+    #[inline]
     fn finish(&self) -> u64 {
         self.0
     }

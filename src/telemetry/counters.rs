@@ -15,6 +15,7 @@ impl Counter {
     }
 
     /// The current count.
+    #[inline]
     #[must_use]
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)

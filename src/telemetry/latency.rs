@@ -21,6 +21,7 @@ pub struct RequestCounts([u64; COMMANDS.len()]);
 
 impl RequestCounts {
     /// The requests that a worker has counted so far. Each key of a line counts.
+    #[inline]
     pub fn of(counters: &Counters) -> Self {
         let sum = |counts: &[&Counter]| counts.iter().map(|count| count.count()).sum::<u64>();
         let Counters { cmd_get, get_errors, cmd_touch, touch_errors, cmd_meta, .. } = counters;
@@ -39,12 +40,14 @@ impl RequestCounts {
     }
 
     /// The requests since an earlier count.
+    #[inline]
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
         Self(array::from_fn(|command| self.0[command].wrapping_sub(earlier.0[command])))
     }
 
     /// The number of all requests.
+    #[inline]
     #[must_use]
     pub fn total(self) -> u64 {
         self.0.iter().sum()

@@ -181,6 +181,7 @@ impl Authority {
     }
 
     /// Whether this node refuses writes, because it sees too few serving nodes.
+    #[inline]
     pub fn lacks_write_quorum(&self) -> bool {
         self.lacks_write_quorum.load(Ordering::Relaxed)
     }
@@ -208,6 +209,7 @@ impl Authority {
     }
 
     /// Whether this node has not stepped down.
+    #[inline]
     pub fn is_in_service(&self) -> bool {
         !self.stepped_down.load(Ordering::SeqCst)
     }

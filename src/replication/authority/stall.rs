@@ -39,6 +39,7 @@ impl StallWatch {
     /// Whether this node has ticked within the last second. After a stall its peers may consider it
     /// down, so it must not execute before it knows. Failure detection always takes longer than
     /// that.
+    #[inline]
     pub(crate) fn has_ticked_lately(&self, now: Timestamp) -> bool {
         let ticked = self.last_tick.load(Ordering::Acquire);
         ticked == 0 || now.unix_ms().saturating_sub(ticked) < STALL_MS
@@ -56,6 +57,7 @@ impl StallWatch {
     /// Whether requests may have waited for a worker while it was stuck, or while this node stalled
     /// and others took over. Their clients have given up on them by now, and may have written newer
     /// values elsewhere.
+    #[inline]
     pub(crate) fn may_have_old_requests(
         &self,
         leases: &HeldLeases,
@@ -67,6 +69,7 @@ impl StallWatch {
     }
 
     /// Whether leases have ended in a stall, so that others may have taken over.
+    #[inline]
     fn has_lost(&self, leases: &HeldLeases, now: Timestamp) -> bool {
         !self.has_ticked_lately(now) && !leases.holds_for_all(now)
     }
