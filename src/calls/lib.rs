@@ -19,6 +19,8 @@ mod replies;
 mod reply_memory;
 mod rpc;
 mod table;
+#[cfg(test)]
+mod tests;
 mod timers;
 mod wall_clocks;
 

@@ -4,6 +4,8 @@
 pub(crate) mod batch;
 pub(crate) mod journal_queue;
 pub(crate) mod readers;
+#[cfg(test)]
+mod tests;
 pub(crate) mod trust;
 pub(crate) mod write_ack;
 

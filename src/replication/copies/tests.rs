@@ -1,0 +1,97 @@
+//! Follows a write from its executor to the link of the key's other owner.
+
+use crate::testing::{START_MS, parts_of};
+use crate::{Executor, ReplicationParts, SentCopies, Worker};
+use ringcached_calls::CallSet;
+use ringcached_links::{CALL_MS, Link};
+use ringcached_protocol::item::Key;
+use ringcached_protocol::memcache::{ItemRequest, Protocol};
+use ringcached_ring::NodeId;
+use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, Role};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+const REPLICA: NodeId = NodeId(2);
+const SET: &[u8] = b"set k 0 0 1\r\nv\r\n";
+
+struct Scene {
+    parts: Arc<ReplicationParts>,
+    worker: Rc<Worker>,
+    link: Arc<Link>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let parts = parts_of(&[NodeId(1), REPLICA], &Arc::new(AtomicU64::new(START_MS)));
+        let link = Arc::new(Link::detached(REPLICA, 1, 1 << 20, || {}));
+        parts.peers.linked(&link);
+        Self { worker: Worker::new(&parts, 0), parts, link }
+    }
+
+    /// Executes a request in a batch of its own.
+    fn execute(&self, text: &[u8]) -> (CallSet, Option<SentCopies>) {
+        let _batch = self.worker.begin_batch();
+        let router = self.worker.router();
+        let command = ItemRequest::parse(Protocol::Text, text, router.seed()).unwrap();
+        let value = command.value_in(command.body().unwrap()).unwrap();
+        let (request, _) = command.translate(value, self.worker.now());
+        let placed = router.place(request.key.hash);
+        let mut executor = Executor::new(&self.worker);
+        let result = executor.execute(Role::Primary, &request, Some(&placed), None, |_, _| ());
+        (result.unwrap().copies, executor.finish())
+    }
+
+    /// Checks that the item of `SET` is on the link, and returns the number of its call.
+    fn take_copy(&self) -> u32 {
+        let frame = self.link.take_outgoing();
+        let Ok(Message::Replicate(copies)) = Message::decode(&frame[FRAME_PREFIX_BYTES..]) else {
+            panic!("no copy was sent");
+        };
+        assert_eq!(copies.items.len(), 1);
+        assert_eq!(copies.items[0].key, b"k");
+        assert_eq!(copies.items[0].body.unwrap().value, b"v");
+        copies.call
+    }
+
+    fn reply(&self, message: &Message<'_>) {
+        assert!(self.worker.rpc().take_reply(&self.link, message, None, || self.worker.now()));
+    }
+}
+
+#[test]
+fn a_write_returns_the_copies_that_its_reply_waits_for() {
+    let scene = Scene::new();
+    let (calls, sent) = scene.execute(SET);
+    let completion = sent.unwrap().completion;
+    assert_eq!(completion.is_met(calls), None);
+    scene.reply(&Message::Ack(Ack { call: scene.take_copy(), accepted: true }));
+    assert_eq!(completion.is_met(calls), Some(true));
+    assert!(scene.parts.repairs.stale.are_all_synced());
+}
+
+#[test]
+fn a_read_has_no_copies() {
+    let (calls, sent) = Scene::new().execute(b"get k\r\n");
+    assert!(calls.is_empty() && sent.is_none());
+}
+
+#[test]
+fn a_failed_copy_fails_its_write_and_marks_its_slot_as_stale() {
+    let faults: [fn(&Scene); 4] = [
+        |scene| scene.reply(&Message::Ack(Ack { call: scene.take_copy(), accepted: false })),
+        |scene| scene.reply(&Message::NoRoom(scene.take_copy())),
+        |scene| scene.parts.peers.unlinked(&scene.link),
+        |scene| scene.parts.peers.tick(scene.worker.now().after_ms(CALL_MS)),
+    ];
+    for fault in faults {
+        let scene = Scene::new();
+        let (calls, sent) = scene.execute(SET);
+        fault(&scene);
+        assert_eq!(sent.unwrap().completion.is_met(calls), Some(false));
+        let key = scene.worker.router().hashed(Key::new(b"k").unwrap());
+        let stale = &scene.parts.repairs.stale;
+        assert!(stale.has(REPLICA, scene.parts.store.replica().slot(key.hash)));
+        assert_eq!(stale.count(REPLICA), 1);
+    }
+}
