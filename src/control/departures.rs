@@ -26,7 +26,7 @@ pub struct Departures {
 
 impl Departures {
     /// Records that a node has gone down.
-    pub(crate) fn note_down(&mut self, info: &NodeInfo, fate: Fate, now_ms: u64) {
+    pub(crate) fn record_down(&mut self, info: &NodeInfo, fate: Fate, now_ms: u64) {
         self.newcomers.remove(&info.node);
         self.insert(Departure {
             node_id: info.node.0,
@@ -39,23 +39,24 @@ impl Departures {
         });
     }
 
-    /// Notes that a node is up that was not a member a moment ago.
-    pub(crate) fn note_found(&mut self, node: NodeId) {
+    /// Records that a node is up that was not a member a moment ago.
+    pub(crate) fn record_found(&mut self, node: NodeId) {
         if self.records.remove(&node).is_none() && self.dead().next().is_some() {
             self.newcomers.insert(node);
         }
     }
 
-    /// Notes that a member has come back.
-    pub(crate) fn note_returned(&mut self, node: NodeId) {
+    /// Records that a member has come back.
+    pub(crate) fn record_returned(&mut self, node: NodeId) {
         self.records.remove(&node);
     }
 
-    /// Notes that a node serves. If it is new, it replaces the node that has been dead longest.
-    pub(crate) fn note_serving(&mut self, node: NodeId, now_ms: u64) {
+    /// Records that a node serves. If it is new, it replaces the node that has been dead longest.
+    pub(crate) fn record_serving(&mut self, node: NodeId, now_ms: u64) {
         let fate = Fate::ReplacedBy(node.0);
         // Another node may have seen this first, and told this one.
-        if !self.newcomers.remove(&node) || self.records.values().any(|it| it.fate == fate) {
+        if !self.newcomers.remove(&node) || self.records.values().any(|record| record.fate == fate)
+        {
             return;
         }
         let dead = self.records.values_mut().filter(|record| record.fate == Fate::Died);
@@ -108,7 +109,8 @@ impl Departures {
             self.records.insert(node, new);
         }
         if self.records.len() > DEPARTURES_MAX {
-            let importance = |(_, it): &(&NodeId, &Departure)| (it.fate == Fate::Died, it.since_ms);
+            let importance =
+                |(_, record): &(&NodeId, &Departure)| (record.fate == Fate::Died, record.since_ms);
             if let Some((&least, _)) = self.records.iter().min_by_key(importance) {
                 self.records.remove(&least);
             }
@@ -134,7 +136,7 @@ mod tests {
     fn after_deaths(ids: &[u64]) -> Departures {
         let mut departures = Departures::default();
         for (now_ms, &id) in (0..).zip(ids) {
-            departures.note_down(&node(id), Fate::Died, now_ms);
+            departures.record_down(&node(id), Fate::Died, now_ms);
         }
         departures
     }
@@ -144,8 +146,8 @@ mod tests {
     }
 
     fn start(departures: &mut Departures, id: u64) {
-        departures.note_found(NodeId(id));
-        departures.note_serving(NodeId(id), 10);
+        departures.record_found(NodeId(id));
+        departures.record_serving(NodeId(id), 10);
     }
 
     #[test]
@@ -159,16 +161,16 @@ mod tests {
     #[test]
     fn each_new_node_replaces_the_one_that_died_first() {
         let mut departures = after_deaths(&[2, 1]);
-        departures.note_found(NodeId(7));
+        departures.record_found(NodeId(7));
         assert_eq!(dead(&departures), [1, 2], "it does not serve yet");
-        (0..2).for_each(|_| departures.note_serving(NodeId(7), 10));
+        (0..2).for_each(|_| departures.record_serving(NodeId(7), 10));
         assert_eq!(dead(&departures), [1]);
     }
 
     #[test]
     fn a_restart_replaces_nobody() {
         let mut departures = after_deaths(&[1]);
-        departures.note_down(&node(2), Fate::Stopped, 5);
+        departures.record_down(&node(2), Fate::Stopped, 5);
         start(&mut departures, 2);
         assert_eq!(dead(&departures), [1]);
     }
@@ -191,7 +193,7 @@ mod tests {
         asked.merge(other.all(), |_| false, 10);
         other.merge(asked.all(), |_| false, 10);
         assert_eq!((dead(&asked), dead(&other)), (vec![], vec![]));
-        other.note_down(&NodeInfo { generation: 2, ..node(1) }, Fate::Died, 20);
+        other.record_down(&NodeInfo { generation: 2, ..node(1) }, Fate::Died, 20);
         other.merge(asked.all(), |_| false, 20);
         assert_eq!(dead(&other), [1]);
         asked.prune(|_| false, 11 + SETTLED_KEPT_MS);
@@ -208,7 +210,7 @@ mod tests {
     #[test]
     fn dead_nodes_are_the_last_to_be_crowded_out() {
         let mut departures = after_deaths(&[0]);
-        (1..1000).for_each(|id| departures.note_down(&node(id), Fate::Stopped, id));
+        (1..1000).for_each(|id| departures.record_down(&node(id), Fate::Stopped, id));
         assert_eq!((departures.all().len(), dead(&departures)), (DEPARTURES_MAX, vec![0]));
     }
 }

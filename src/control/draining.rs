@@ -73,12 +73,12 @@ impl DrainHandle {
         });
     }
 
-    /// Notes that this is the only node. A handover then ends at once with [`DrainOutcome::Alone`].
+    /// Records that this is the only node. A handover then ends at once with [`DrainOutcome::Alone`].
     pub fn set_alone(&self) {
         self.swap(DrainState::NotRequested, DrainState::Alone);
     }
 
-    /// Notes that other nodes may join from now on.
+    /// Records that other nodes may join from now on.
     pub fn set_joined(&self) {
         self.swap(DrainState::Alone, DrainState::NotRequested);
     }

@@ -69,7 +69,7 @@ impl ControlMessage {
             Message::ApplyPhase(ApplyPhase { call, rings }) => {
                 let rings = ringcached_wire::decode_rings(rings).map_err(|_| InvalidMessage)?;
                 let is_live = router.is_live(link.node());
-                if let Some(call) = call.filter(|_| !is_live) {
+                if !is_live && let Some(call) = call {
                     acknowledge(link, call, false);
                 }
                 is_live.then_some(Self::ApplyPhase(call, rings))

@@ -459,7 +459,7 @@ impl Controller {
         };
         match message {
             ControlMessage::SyncDone(announced, by) => {
-                self.reconciler.note_synced_by(node, announced, by);
+                self.reconciler.record_sync(node, announced, by);
             }
             ControlMessage::ApplyPhase(Some(_), rings)
                 if self.reconciler.known().is_ring_of_minority(&rings) =>
@@ -474,7 +474,7 @@ impl Controller {
                 let known = self.reconciler.known();
                 self.coordinator.handle_newer_ring(&rings, &mut self.follower, known);
             }
-            ControlMessage::PhaseApplied(version) => self.coordinator.note_applied(node, version),
+            ControlMessage::PhaseApplied(version) => self.coordinator.handle_applied(node, version),
             ControlMessage::LeaseRequest(request) => {
                 let takeover = self.reconciler.takeover_mut();
                 let reply = takeover.grant_lease(node, request, now, &mut self.out);
@@ -526,7 +526,8 @@ impl Controller {
         // A node that joins announces the same state, but only by gossip.
         let is_shutting_down = info.state == NodeState::Joining;
         if is_shutting_down {
-            self.reconciler.note_shutdown(NodeGeneration { node, generation: info.generation });
+            self.reconciler
+                .mark_shutting_down(NodeGeneration { node, generation: info.generation });
         }
         self.apply_event(&MemberEvent::NodeInfo(info), now)?;
         let barrier = if is_shutting_down {

@@ -126,7 +126,7 @@ impl Coordinator {
 
     /// Handles the message of a peer that has applied a ring. A second message means that the peer
     /// has also finished the work of the phase, so the ring is sent again at once.
-    pub(crate) fn note_applied(&mut self, node: NodeId, version: RingVersion) {
+    pub(crate) fn handle_applied(&mut self, node: NodeId, version: RingVersion) {
         let sent = self.sent.get_mut(&node).filter(|sent| sent.version == version);
         let Some(sent) = sent else { return };
         let may_resend = match &sent.state {
@@ -148,7 +148,10 @@ impl Coordinator {
         known: &Knowledge,
     ) {
         let coordinator = known.coordinator().filter(|&node| node == known.me());
-        let Some(mine) = known.rings().filter(|_| follower.is_up_to_date()) else { return };
+        if !follower.is_up_to_date() {
+            return;
+        }
+        let Some(mine) = known.rings() else { return };
         if theirs.cluster == mine.cluster {
             self.seen = self.seen.max(Some((theirs.coordinator_epoch, theirs.coordinator)));
         }
@@ -156,7 +159,7 @@ impl Coordinator {
             let has_missed_phases = mine.compare_epoch(&next) != EpochOrder::Next;
             follower.follow(next);
             if has_missed_phases {
-                follower.note_missed_phases();
+                follower.mark_phases_missed();
             }
         }
     }
@@ -171,7 +174,10 @@ impl Coordinator {
         out: &mut EffectQueue,
     ) {
         let known = reconciler.known();
-        let Some(applied) = known.rings().filter(|_| follower.is_up_to_date()) else { return };
+        if !follower.is_up_to_date() {
+            return;
+        }
+        let Some(applied) = known.rings() else { return };
         let me = known.me();
         let Some(rings) = applied.led_by(me, known.coordinator(), self.seen) else {
             self.reset_progress();
@@ -222,7 +228,7 @@ impl Coordinator {
         self.sent.retain(|node, _| live.contains_key(node));
         for (&node, &(generation, _)) in live.iter().filter(|&(&node, _)| node != known.me()) {
             let sent = self.sent.get_mut(&node);
-            let sent = sent.filter(|it| (it.generation, it.version) == (generation, version));
+            let sent = sent.filter(|sent| (sent.generation, sent.version) == (generation, version));
             let (must_send, tries, has_applied) = match sent {
                 Some(sent) => (sent.poll_resend(rings.phase, now), sent.tries, sent.has_applied),
                 None => (true, 0, false),

@@ -66,14 +66,14 @@ impl ExitProbes {
         for PossibleExit { ended, probe, .. } in decided {
             let NodeGeneration { node, generation } = ended;
             let member = reconciler.known().members().find(node);
-            let is_current = member.is_some_and(|it| it.generation == generation);
+            let is_current = member.is_some_and(|member| member.generation == generation);
             if !is_current || probe.is_accepted() {
                 continue;
             }
             reconciler.declare_down(ended, Cause::ProcessEnded, now, out)?;
             // Gossip may have reported the node as down before, without knowing that its process
             // has ended.
-            reconciler.takeover_mut().note_exit(node);
+            reconciler.takeover_mut().end_leases_of(node);
         }
         Ok(())
     }

@@ -151,7 +151,7 @@ impl RingFollower {
         self.trust != RingTrust::Current
     }
 
-    /// Notes that other nodes may have a newer ring, until a serving coordinator sends one.
+    /// Records that other nodes may have a newer ring, until a serving coordinator sends one.
     pub(crate) fn doubt_ring(&mut self) {
         self.trust = RingTrust::Doubted { senders: BTreeSet::new() };
     }
@@ -165,14 +165,15 @@ impl RingFollower {
     /// Keeps a ring to apply as soon as that is safe.
     pub(crate) fn follow(&mut self, rings: RingState) {
         // A newer ring does not make up for the missed phases.
-        let has_missed_phases = self.pending.as_ref().is_some_and(|it| it.has_missed_phases);
+        let has_missed_phases =
+            self.pending.as_ref().is_some_and(|pending| pending.has_missed_phases);
         let built = self.pending.take().and_then(|pending| pending.built);
         let built = built.filter(|built| built.rings.is_equivalent(&rings));
         self.pending = Some(PendingPhase { rings, has_missed_phases, built });
     }
 
-    /// Notes that this node has missed phases before the ring that it is about to apply.
-    pub(crate) fn note_missed_phases(&mut self) {
+    /// Records that this node has missed phases before the ring that it is about to apply.
+    pub(crate) fn mark_phases_missed(&mut self) {
         if let Some(pending) = &mut self.pending {
             pending.has_missed_phases = true;
         }
@@ -207,7 +208,7 @@ impl RingFollower {
             RingAnswer::Follow { has_missed_phases } => {
                 self.follow(theirs);
                 if has_missed_phases {
-                    self.note_missed_phases();
+                    self.mark_phases_missed();
                 }
             }
             _ => reconciler.set_coordinator(theirs.coordinator_epoch, theirs.coordinator),
@@ -236,7 +237,8 @@ impl RingFollower {
             PendingStep::Discard => self.pending = None,
             PendingStep::Wait | PendingStep::Apply => self.build_pending_ring(known),
         }
-        let pending = self.pending.take_if(|it| step == PendingStep::Apply && it.built.is_some());
+        let pending =
+            self.pending.take_if(|pending| step == PendingStep::Apply && pending.built.is_some());
         let Some(PendingPhase { rings, has_missed_phases, built: Some(built) }) = pending else {
             return Ok(None);
         };
@@ -247,7 +249,9 @@ impl RingFollower {
 
     /// Builds the tables of the next ring: small ones here, large ones on another thread.
     fn build_pending_ring(&mut self, known: &Knowledge) {
-        let Some(pending) = self.pending.as_mut().filter(|it| it.built.is_none()) else { return };
+        let Some(pending) = self.pending.as_mut().filter(|pending| pending.built.is_none()) else {
+            return;
+        };
         let new_build = || RingBuild {
             me: known.me(),
             layout: self.layout,
@@ -408,7 +412,7 @@ impl RingFollower {
                 && leases.holds_for_all(now)
                 && !known.has_unknown_owners();
         }
-        others.all(|it| rings.had(it.node) || leases.holds_from(it.node, now))
+        others.all(|other| rings.had(other.node) || leases.holds_from(other.node, now))
     }
 
     /// Whether requests wait for a ring change: some slots have no primary, or not all nodes know

@@ -77,7 +77,7 @@ impl Symptoms {
         }
     }
 
-    /// Notes a tick of the controller, and returns whether a check is due.
+    /// Records a tick of the controller, and returns whether a check is due.
     pub(crate) fn tick(&mut self, now: Timestamp) -> bool {
         self.starvation.tick(now);
         let is_due = now >= self.next_check_at;
@@ -134,7 +134,11 @@ impl NeighbourProbe {
     fn check(&mut self, peers: &Peers, node: NodeId, now: Timestamp, out: &mut EffectQueue) {
         let ended = self.call.take_if(|call| call.is_complete());
         let is_answered = ended.is_some_and(|call| call.is_accepted());
-        self.unanswered_checks = self.unanswered_checks.filter(|_| !is_answered).map(|it| it + 1);
+        if is_answered {
+            self.unanswered_checks = None;
+        } else if let Some(checks) = &mut self.unanswered_checks {
+            *checks += 1;
+        }
         if self.call.is_none() && now >= self.next_at && peers.is_linked(node) {
             self.call = Some(out.call(vec![node], ControlCall::PathProbe(&PROBE_PADDING), now));
             self.next_at = now + PROBE_PERIOD;

@@ -99,7 +99,8 @@ impl Withdrawal {
         let is_blocked =
             self.symptoms.are_links_blocked(known.me(), &self.peers, &serving, now, out);
         // If gossip fails too, this is a network partition, in which both sides keep serving.
-        let has_gossip = known.members().iter().all(|(_, it)| it.liveness != Liveness::Suspect);
+        let has_gossip =
+            known.members().iter().all(|(_, member)| member.liveness != Liveness::Suspect);
         of_threads.or((is_blocked && has_gossip).then_some(Impairment::BlockedLinks))
     }
 
@@ -111,7 +112,7 @@ impl Withdrawal {
         let view = reader.view();
         let is_covered_by = |nodes: &[NodeId]| {
             nodes.len() >= nodes_min
-                && view.each_slot_has_another(known.me(), |it| nodes.binary_search(&it).is_ok())
+                && view.each_slot_has_another(known.me(), |node| nodes.binary_search(&node).is_ok())
         };
         let live = known.membership().live_others();
         let hand_over = self.drain.requested_scope();
@@ -145,7 +146,7 @@ impl Withdrawal {
 }
 
 fn serves_well(node: NodeId, known: &Knowledge) -> bool {
-    let member = known.members().find(node).filter(|it| it.liveness == Liveness::Alive);
+    let member = known.members().find(node).filter(|member| member.liveness == Liveness::Alive);
     let info = member.and_then(|member| member.current_info());
     info.is_some_and(|info| info.state == NodeState::Serving && info.fitness == Fitness::Fit)
 }

@@ -104,11 +104,10 @@ impl Attendance {
     ) -> bool {
         let before = self.present.len();
         for &node in candidates {
-            let Some(run) =
-                epochs.run_of(node).filter(|_| epochs.terms_of(node).ring == known.ring_id())
-            else {
+            let Some(run) = epochs.run_of(node) else { continue };
+            if epochs.terms_of(node).ring != known.ring_id() {
                 continue;
-            };
+            }
             if self.arriving.entry(node).or_insert_with(|| work.barrier(None)).is_over() {
                 self.arriving.remove(&node);
                 self.absent.remove(&node);

@@ -349,7 +349,7 @@ impl EpochRecorder {
             }
         }
         let [journaled, unjournaled] = self.slot_lists.each_ref().map(|(_, list)| list.clone());
-        let keeper = self.epochs.next_keeper().filter(|_| !journaled.is_empty());
+        let keeper = if journaled.is_empty() { None } else { self.epochs.next_keeper() };
         EpochTerms { present: self.attendance.present(), keeper, journaled, unjournaled }
     }
 

@@ -123,7 +123,7 @@ impl PrimaryLeases {
         self.mirrors.invalidate_all();
     }
 
-    /// Notes whether this node executes. The others count its read leases as over once they hear that
+    /// Records whether this node executes. The others count its read leases as over once they hear that
     /// it does not.
     pub(crate) fn set_executes(&mut self, executes: bool) {
         if self.wants_reads && !executes {
@@ -134,7 +134,7 @@ impl PrimaryLeases {
         self.wants_reads = executes && self.read_from == ReadFrom::Nearest;
     }
 
-    /// Notes that a node is down. The node may still be alive and rely on a lease, from this node
+    /// Records that a node is down. The node may still be alive and rely on a lease, from this node
     /// or from others. So its slots stay blocked until the lease has ended.
     pub(crate) fn peer_down(&mut self, node: NodeId, now: Timestamp) {
         // A lease that has long expired proves nothing: the node may execute without one, see

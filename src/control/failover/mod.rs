@@ -82,7 +82,7 @@ impl Takeover {
     }
 
     /// Ends all leases of a node whose process has exited.
-    pub(crate) fn note_exit(&mut self, node: NodeId) {
+    pub(crate) fn end_leases_of(&mut self, node: NodeId) {
         self.leases.ended(node);
         self.read_leases.end(node);
     }
@@ -107,7 +107,8 @@ impl Takeover {
         let has_ended = |change: &&MemberChange| {
             matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
         };
-        self.failover.peers_stopped_executing(changes.iter().filter(has_ended).map(|it| it.node));
+        self.failover
+            .peers_stopped_executing(changes.iter().filter(has_ended).map(|change| change.node));
     }
 
     /// Holds back slots that this node takes over from nodes which may still execute.
@@ -116,7 +117,7 @@ impl Takeover {
     }
 
     /// Call it before the view changes.
-    pub(crate) fn note_member_change(&mut self, change: &MemberChange, known: &Knowledge) {
+    pub(crate) fn handle_member_change(&mut self, change: &MemberChange, known: &Knowledge) {
         let node = change.node;
         match change.what {
             MemberChangeKind::Down => {

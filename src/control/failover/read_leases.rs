@@ -97,7 +97,7 @@ impl ReadLeases {
 impl ReadGrant {
     /// Asks for the lease back, unless the last such call may still succeed.
     fn revoke(&mut self, holder: NodeId, now: Timestamp, out: &mut EffectQueue) {
-        if self.revocation.as_ref().is_none_or(|it| it.is_complete() && !it.is_accepted()) {
+        if self.revocation.as_ref().is_none_or(|call| call.is_complete() && !call.is_accepted()) {
             self.revocation = Some(out.call(vec![holder], ControlCall::RevokeReadLease, now));
         }
     }

@@ -235,7 +235,7 @@ impl Join {
         &self.synced_by
     }
 
-    pub(crate) fn note_sync(&mut self, node: NodeId, by: SyncedBy) {
+    pub(crate) fn record_sync(&mut self, node: NodeId, by: SyncedBy) {
         self.synced_by.insert(node, by);
     }
 

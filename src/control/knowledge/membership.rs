@@ -57,7 +57,7 @@ impl Membership {
     }
 
     /// Drops what else is known of a node that is no longer a member.
-    pub(crate) fn note_forgotten(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.has_forgotten_any = true;
         self.shut_down.remove(&node);
     }
@@ -72,7 +72,7 @@ impl Membership {
         self.members.make_down_refutable();
     }
 
-    pub(crate) fn note_shutdown(&mut self, peer: NodeGeneration) {
+    pub(crate) fn mark_shutting_down(&mut self, peer: NodeGeneration) {
         self.shut_down.insert(peer.node, peer.generation);
     }
 

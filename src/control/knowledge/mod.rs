@@ -86,7 +86,8 @@ impl Knowledge {
 
     /// Records that another coordinator sends the ring that this node already applies.
     pub(crate) fn set_coordinator(&mut self, epoch: u64, coordinator: NodeId) {
-        self.applied = self.applied.take().map(|it| it.with_coordinator(epoch, coordinator));
+        self.applied =
+            self.applied.take().map(|applied| applied.with_coordinator(epoch, coordinator));
     }
 
     /// Builds the view. Without a known ring, it has a ring of this node alone.

@@ -176,18 +176,19 @@ impl OwnState {
     /// Whether exactly these peers were called in these generations, and have accepted the last
     /// announcement. None while some have not answered.
     pub(crate) fn is_accepted_by(&self, peers: &BTreeMap<NodeId, u64>) -> Option<bool> {
-        self.answered_announcement().map(|it| it.answers.are_all_met() && it.called == *peers)
+        self.answered_announcement().map(|last| last.answers.are_all_met() && last.called == *peers)
     }
 
     /// The info by which the peers know this node. It is ahead of [`OwnState::info`] once they have
     /// all accepted that the node is about to serve.
     pub(crate) fn info_at_peers(&self) -> &NodeInfo {
-        let announced = self.answered_announcement().filter(|it| it.answers.are_all_met());
-        let announced = announced.filter(|_| matches!(self.lifecycle, Lifecycle::Announcing(..)));
-        announced.map_or(&self.info, |it| &it.info)
+        match (&self.lifecycle, self.answered_announcement()) {
+            (Lifecycle::Announcing(..), Some(last)) if last.answers.are_all_met() => &last.info,
+            _ => &self.info,
+        }
     }
 
     fn answered_announcement(&self) -> Option<&Announcement> {
-        self.announcement.as_ref().filter(|it| it.answers.is_complete())
+        self.announcement.as_ref().filter(|last| last.answers.is_complete())
     }
 }

@@ -13,8 +13,11 @@ pub(crate) struct Fallback(SlotSet);
 impl Fallback {
     /// Follows a view that is about to be published, and returns the slots that this node takes over.
     pub(crate) fn update(&mut self, view: &ClusterView, me: NodeId) -> Vec<u32> {
-        let slots: SlotSet =
-            view.slots_with_fallback().take_while(|_| view.is_fallback_primary(me)).collect();
+        let slots: SlotSet = if view.is_fallback_primary(me) {
+            view.slots_with_fallback().collect()
+        } else {
+            SlotSet::default()
+        };
         let before = std::mem::replace(&mut self.0, slots);
         self.0.without(&before).iter().collect()
     }

@@ -260,7 +260,9 @@ impl Reconciler {
     }
 
     pub(crate) fn set_join_troubles(&mut self, troubles: Vec<Box<str>>) {
-        if let Some(join) = self.known.own_mut().join_mut().filter(|it| it.troubles() != troubles) {
+        if let Some(join) =
+            self.known.own_mut().join_mut().filter(|join| join.troubles() != troubles)
+        {
             join.set_troubles(troubles);
             self.publish_overview();
         }
@@ -473,17 +475,18 @@ impl Reconciler {
     fn apply_member_change(&mut self, change: MemberChange, out: &mut EffectQueue) {
         let node = change.node;
         self.status.record_departure(&change, &self.known);
-        self.takeover.note_member_change(&change, &self.known);
+        self.takeover.handle_member_change(&change, &self.known);
         match change.what {
             MemberChangeKind::Down => {
-                if let Some(info) = self.known.members().find(node).and_then(|it| it.info.as_ref())
+                if let Some(info) =
+                    self.known.members().find(node).and_then(|member| member.info.as_ref())
                 {
                     let identity = Identity::new(node, info.generation, info.peer);
                     self.rediscovery.lost(identity, self.clock.now());
                 }
             }
             MemberChangeKind::Forgotten => {
-                self.known.membership_mut().note_forgotten(node);
+                self.known.membership_mut().forget(node);
                 self.peers.forget(node);
                 self.repairs.stale.forget(node);
                 out.push(ControlEffect::Forget(node));
@@ -507,7 +510,7 @@ impl Reconciler {
             MemberChangeKind::InfoChanged => open_link(node, &self.known, out),
             MemberChangeKind::Suspected | MemberChangeKind::Cleared => {}
         }
-        self.syncs.note_member_change(&change, &self.known);
+        self.syncs.handle_member_change(&change, &self.known);
         let info = self.known.members().find(node).and_then(|member| member.info.as_ref());
         let name = info.map_or_else(|| node.to_string().into(), |info| info.name.clone());
         out.push(ControlEffect::LogMember(change, name));
@@ -528,9 +531,9 @@ impl Reconciler {
         Ok(is_new)
     }
 
-    /// Notes that a node shuts down. The next view sends it no more copies.
-    pub(crate) fn note_shutdown(&mut self, peer: NodeGeneration) {
-        self.known.membership_mut().note_shutdown(peer);
+    /// Records that a node shuts down. The next view sends it no more copies.
+    pub(crate) fn mark_shutting_down(&mut self, peer: NodeGeneration) {
+        self.known.membership_mut().mark_shutting_down(peer);
     }
 
     /// Greets the nodes that went down, if that is due. `live` counts the other live nodes.
@@ -629,11 +632,11 @@ impl Reconciler {
 
     // The work on the data that the changes leave behind.
 
-    /// Notes that a peer has synced this node, as of the info that this node had `announced`.
-    pub(crate) fn note_synced_by(&mut self, node: NodeId, announced: InfoVersion, by: SyncedBy) {
+    /// Records that a peer has synced this node, as of the info that this node had `announced`.
+    pub(crate) fn record_sync(&mut self, node: NodeId, announced: InfoVersion, by: SyncedBy) {
         if let Some(join) = self.known.own_mut().join_mut().filter(|join| join.includes(announced))
         {
-            join.note_sync(node, by);
+            join.record_sync(node, by);
         }
     }
 

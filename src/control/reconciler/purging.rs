@@ -137,8 +137,8 @@ impl Purging {
     }
 
     pub(crate) fn advance(&mut self, out: &mut EffectQueue) {
-        let purges = &self.repairs.purges;
-        if self.purge.take_if(|_| purges.are_finished()).is_some() {
+        if self.purge.is_some() && self.repairs.purges.are_finished() {
+            self.purge = None;
             self.store.retirement().end_retirement();
             // A worker may have stored a copy by the old view just after its slot was retired.
             self.may_have_strays = true;

@@ -112,18 +112,20 @@ impl StatusBoard {
                     || known.membership().has_shut_down(node);
                 let info = NodeInfo { generation: change.generation, ..info.clone() };
                 if is_planned {
-                    departures.note_down(&info, Fate::Stopped, now_ms);
+                    departures.record_down(&info, Fate::Stopped, now_ms);
                 } else if known.rings().is_some_and(|rings| rings.has(node)) {
-                    departures.note_down(&info, Fate::Died, now_ms);
+                    departures.record_down(&info, Fate::Died, now_ms);
                 }
             }
             _ if !member.is_live() => {}
             // To a node that has just started, the old members are new too.
-            (MemberChangeKind::Found, _) if known.own().has_served() => departures.note_found(node),
-            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
-                departures.note_returned(node);
+            (MemberChangeKind::Found, _) if known.own().has_served() => {
+                departures.record_found(node)
             }
-            _ if state == Some(NodeState::Serving) => departures.note_serving(node, now_ms),
+            (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
+                departures.record_returned(node);
+            }
+            _ if state == Some(NodeState::Serving) => departures.record_serving(node, now_ms),
             _ => {}
         }
     }
@@ -143,10 +145,12 @@ pub(crate) fn waits_for(known: &Knowledge) -> Vec<Box<str>> {
         Some(rings) if !rings.is_on_read_ring(known.me()) => rings.coordinator == node,
         Some(rings) => rings.has(node) && !known.is_synced_by(node),
     };
-    let others = membership.live_others().into_iter().filter(is_awaited);
-    let nobody_serves = !membership.has_serving_peer();
-    let all = others.chain(membership.live_incompatible().filter(|_| nobody_serves));
-    let infos = all.filter_map(|node| known.members().current_info(node));
+    let mut awaited = membership.live_others();
+    awaited.retain(is_awaited);
+    if !membership.has_serving_peer() {
+        awaited.extend(membership.live_incompatible());
+    }
+    let infos = awaited.into_iter().filter_map(|node| known.members().current_info(node));
     infos.map(|info| info.name.clone()).collect()
 }
 

@@ -154,7 +154,8 @@ mod tests {
             let mut requests = 0;
             while let Some(frame) = frames.next_frame().unwrap() {
                 let Ok(Message::CompareDigests(compare)) = Message::decode(frame) else { panic!() };
-                let slots = compare.slots.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it));
+                let slots =
+                    compare.slots.as_chunks().0.iter().map(|slot| u32::from_le_bytes(*slot));
                 let bytes = slots.filter_map(&digests).flat_map(u64::to_le_bytes).collect();
                 let outcome = CallOutcome::Answered(bytes);
                 self.worker.rpc().answered(&self.link, compare.call, outcome, NOW);

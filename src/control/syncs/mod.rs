@@ -106,7 +106,7 @@ impl PeerSyncs {
         self.sync.schedule_sync(node, slots);
     }
 
-    pub(crate) fn note_member_change(&mut self, change: &MemberChange, known: &Knowledge) {
+    pub(crate) fn handle_member_change(&mut self, change: &MemberChange, known: &Knowledge) {
         let node = change.node;
         match change.what {
             MemberChangeKind::Forgotten => {

@@ -79,7 +79,8 @@ impl FloorSpreader {
         }
         for &node in live_others {
             let progress = self.progress.entry(node).or_default();
-            if let Some((sent, answers)) = progress.sent.take_if(|(_, it)| it.is_complete())
+            if let Some((sent, answers)) =
+                progress.sent.take_if(|(_, answers)| answers.is_complete())
                 && answers.is_accepted()
             {
                 progress.acknowledged = sent;

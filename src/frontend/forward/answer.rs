@@ -63,7 +63,9 @@ impl Answer {
         let (Ok((call, _)), Ok((response, value))) = (&self.result, self.result()) else { return };
         let found = may_be_mirrored(&response).zip(value);
         let Some(fetch) = requests.mirror_fetch(number) else {
-            if let Some((facts, _)) = found.filter(|_| self.was_forwarded && requests.reads(number))
+            if let Some((facts, _)) = found
+                && self.was_forwarded
+                && requests.reads(number)
             {
                 let hash = requests.hash(number);
                 worker.mirrors().record_forwarded(hash, facts.cas, facts.value_len, worker.store());

@@ -81,14 +81,14 @@ impl ExecuteCall {
         Attempt { call: Rc::clone(self), positions: first..requests.len() }
     }
 
-    /// Notes that another node has been called. `room` is the memory for its reply.
+    /// Records that another node has been called. `room` is the memory for its reply.
     pub(super) fn sent(&self, completion: Arc<Completion>, room: Option<Reserved>, at: Timestamp) {
         self.patience.set(Patience::Since(at));
         self.flight.replace(Flight::Remote(completion));
         self.room.replace(room);
     }
 
-    /// Notes that this node has executed the requests itself.
+    /// Records that this node has executed the requests itself.
     pub(super) fn executed(&self, pending: PendingReplies, room: Option<Reserved>) {
         self.flight.replace(Flight::Local(Box::new(pending)));
         self.room.replace(room);

@@ -1,11 +1,10 @@
 //! Sends the requests of a batch to the nodes that are to execute them, and takes their replies.
 //! Whom to ask next is for the callers to decide.
 
-use super::call::{Attempt, CallTarget, ExecuteCall};
+use super::call::{Attempt, Attempts, CallTarget, ExecuteCall};
 use super::clock::BatchClock;
+use super::hedge::HedgedRead;
 use super::requests::{DeferredRequests, KeyRequests, State};
-use crate::forward::call::Attempts;
-use crate::forward::hedge::HedgedRead;
 use ringcached_calls::{CallOutcome, Replies};
 use ringcached_cluster::PlacedKey;
 use ringcached_connections::Reserved;
@@ -90,7 +89,7 @@ impl Dispatcher {
         self.round(|key| self.requests.placed(key))
     }
 
-    /// Does the same in a later batch, when the ring may have changed.
+    /// Makes the first attempt for every key in a later batch, when the ring may have changed.
     pub(super) fn later_round(&self) -> Round {
         self.round(|_| None)
     }
@@ -164,9 +163,15 @@ impl Dispatcher {
         let refusal = if reads { None } else { self.worker.write_refusal() };
         refusal.or_else(|| match primary {
             Primary::OwnersDown => Some(Failure::OwnersDown),
-            Primary::Other(node) => silence(node).filter(|_| {
-                !reads || self.serving_owners(hash).into_iter().all(|it| silence(it).is_some())
-            }),
+            Primary::Other(node) => {
+                let failure = silence(node)?;
+                let may_answer = |owner| silence(owner).is_none();
+                if reads && self.serving_owners(hash).into_iter().any(may_answer) {
+                    None
+                } else {
+                    Some(failure)
+                }
+            }
             Primary::Me | Primary::NoneYet => None,
         })
     }
@@ -196,7 +201,7 @@ impl Dispatcher {
         let numbers = call.requests();
         let (room_bytes, room) = self.reserve_room(&numbers);
         let requests = numbers.iter().map(|&number| {
-            self.requests.note_forwarded(number);
+            self.requests.mark_forwarded(number);
             let Request { key, op, wanted } = self.requests.get(number);
             let mirror = self.requests.mirror_fetch(number).map(MirrorFetch::request);
             ForwardedRequest { key: key.key, op, wanted, mirror }
@@ -236,8 +241,8 @@ impl Dispatcher {
     pub(super) fn has_ended(&self, attempt: &Attempt, waker: &Waker) -> bool {
         let Attempt { call, positions } = attempt;
         let numbers = &call.requests()[positions.clone()];
-        let Some(outcome) = call.poll(waker).filter(|it| !self.is_disputed(it)) else {
-            self.note_waiting(call, numbers[0]);
+        let Some(outcome) = call.poll(waker).filter(|outcome| !self.is_disputed(outcome)) else {
+            self.set_holdup(call, numbers[0]);
             return false;
         };
         let memory = self.worker.rpc().reply_memory();
@@ -288,7 +293,8 @@ impl Dispatcher {
         }
     }
 
-    fn note_waiting(&self, call: &ExecuteCall, request: usize) {
+    /// Records that the batch waits for this call.
+    fn set_holdup(&self, call: &ExecuteCall, request: usize) {
         let CallTarget { node, role, .. } = call.target();
         // An owner that answers in place of a late one is not to blame.
         if role != Role::HedgedRead || self.holdup.get().is_none() {
@@ -297,8 +303,8 @@ impl Dispatcher {
         }
     }
 
-    /// Notes that the batch waits for its own copies, unless one of its calls says otherwise.
-    pub(super) fn note_waiting_for_copies(&self) {
+    /// Records that the batch waits for its own copies, unless one of its calls says otherwise.
+    pub(super) fn clear_holdup(&self) {
         self.holdup.set(None);
     }
 

@@ -30,8 +30,9 @@ impl<'a> HedgedRead<'a> {
         let Self { dispatcher, key, .. } = self;
         let worker = dispatcher.worker();
         let breakers = worker.rpc().peers().breakers();
-        let replica = worker.replica_in_zone(placed);
-        if let Some(replica) = replica.filter(|_| !dispatcher.requests().needs_primary(key)) {
+        if let Some(replica) = worker.replica_in_zone(placed)
+            && !dispatcher.requests().needs_primary(key)
+        {
             self.attempts.push(dispatcher.ask(key, replica, Role::ReplicaRead));
         } else if let Primary::Other(node) = primary
             && !breakers.may_ask(node, worker.now())
@@ -73,7 +74,8 @@ impl<'a> HedgedRead<'a> {
             if !dispatcher.requests().has_open(*key) {
                 return Poll::Ready(true);
             }
-            let punctual = attempts.iter().filter(|it| !is_late(dispatcher, &it.call)).count();
+            let punctual =
+                attempts.iter().filter(|attempt| !is_late(dispatcher, &attempt.call)).count();
             if punctual == 0 { Poll::Ready(false) } else { Poll::Pending }
         })
         .await

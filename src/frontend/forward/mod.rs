@@ -82,7 +82,7 @@ impl Forwarding {
         copies: Option<SentCopies>,
     ) -> Self {
         let needs_old_items =
-            || (0..requests.len()).any(|it| depends_on_old_item(&requests.get(it)));
+            || (0..requests.len()).any(|number| depends_on_old_item(&requests.get(number)));
         if !remotes.reads_through() || !needs_old_items() {
             return Self::send(worker, requests, copies);
         }
@@ -149,7 +149,7 @@ impl Forwarding {
         clock.begin_poll();
         let are_copies_answered = dispatcher.are_own_copies_answered(waker);
         if !are_copies_answered {
-            dispatcher.note_waiting_for_copies();
+            dispatcher.clear_holdup();
         }
         self.poll_filling(waker);
         self.poll_fast_path(waker);
@@ -299,7 +299,8 @@ impl Forwarding {
 
     /// Whether all live owners have acknowledged these calls of the batch's own copies.
     pub(crate) fn are_acknowledged(&self, calls: CallSet) -> bool {
-        self.dispatcher.own_copies().and_then(|it| it.completion.is_met(calls)) == Some(true)
+        self.dispatcher.own_copies().and_then(|copies| copies.completion.is_met(calls))
+            == Some(true)
     }
 
     /// The bytes of memory that the requests and copies take. Replies have their own reservations.

@@ -29,7 +29,7 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
         return;
     }
     let now = worker.store().versions().version_time(worker.clock().now());
-    let since = sources.iter().map(|it| remotes.lookup_version(it.target(), now)).min();
+    let since = sources.iter().map(|source| remotes.lookup_version(source.target(), now)).min();
     let keys: Vec<&[u8]> = missing.iter().map(|key| key.bytes()).collect();
     let room_bytes = ROOM_BYTES.max(worker.store().item_bytes_max());
     let sleep = |time: Duration| dispatcher.clock().sleep_ms(time.as_millis() as u64);
@@ -48,7 +48,11 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
                 Expiry::after(ttl.as_secs().try_into().unwrap_or(u32::MAX), now)
             });
             let write = StoreOp::new(StoreMode::Import, value, expiry);
-            let op = Op::Store(StoreOp { flags: *flags, compare: since.map(|it| it.0), ..write });
+            let op = Op::Store(StoreOp {
+                flags: *flags,
+                compare: since.map(|version| version.0),
+                ..write
+            });
             if Store::item_bytes(key.key, value.len()) <= worker.store().item_bytes_max() {
                 imports.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
             }
@@ -80,14 +84,16 @@ pub(crate) fn depends_on_old_item(request: &Request<'_>) -> bool {
 async fn missing_keys(dispatcher: &Dispatcher) -> Vec<HashedKey<'_>> {
     let requests = dispatcher.requests();
     let firsts = requests.open_keys().map(|key| requests.get(key.first()));
-    let keys: Vec<HashedKey<'_>> = firsts.filter(depends_on_old_item).map(|it| it.key).collect();
+    let keys: Vec<HashedKey<'_>> =
+        firsts.filter(depends_on_old_item).map(|request| request.key).collect();
     let mut probes = DeferredRequests::new(requests.parsed_at());
     for &key in &keys {
         let op = Op::Get(Get { unseen: true, ..Get::default() });
         probes.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
     }
     let outcomes = execute(dispatcher.worker(), probes).await;
-    let missing = keys.into_iter().zip(outcomes).filter(|(_, it)| *it == Some(Outcome::NotFound));
+    let missing =
+        keys.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome == Some(Outcome::NotFound));
     missing.map(|(key, _)| key).collect()
 }
 

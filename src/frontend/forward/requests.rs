@@ -116,7 +116,7 @@ impl DeferredRequests {
         }
     }
 
-    /// Notes that these requests have waited behind a batch that ran into its deadline.
+    /// Records that these requests have waited behind a batch that ran into its deadline.
     pub(crate) fn mark_overdue(&mut self) {
         self.are_overdue = true;
     }
@@ -254,7 +254,7 @@ impl DeferredRequests {
     /// The first group with open requests of each key.
     pub(super) fn open_keys(&self) -> impl Iterator<Item = KeyRequests> {
         let is_first = |(number, entry): &(usize, &DeferredRequest)| {
-            let mut earlier = iter::successors(entry.previous, |&it| self.entries[it].previous);
+            let mut earlier = iter::successors(entry.previous, |&at| self.entries[at].previous);
             self.is_open(*number) && !earlier.any(|number| self.is_open(number))
         };
         let firsts = self.entries.iter().enumerate().filter(is_first);
@@ -268,7 +268,7 @@ impl DeferredRequests {
 
     fn group(&self, key: KeyRequests) -> impl Iterator<Item = usize> {
         let next = |&number: &usize| {
-            self.entries[number].next.filter(|&it| !self.entries[it].begins_group)
+            self.entries[number].next.filter(|&next| !self.entries[next].begins_group)
         };
         iter::successors(Some(key.first), next)
     }
@@ -313,7 +313,8 @@ impl DeferredRequests {
     pub(super) fn needs_primary(&self, key: KeyRequests) -> bool {
         let mut open = self.open_of(key).map(|number| &self.entries[number]);
         open.any(|entry| {
-            let wants_term = entry.mirror_fetch.as_ref().is_some_and(|it| it.request().wants_term);
+            let wants_term =
+                entry.mirror_fetch.as_ref().is_some_and(|fetch| fetch.request().wants_term);
             entry.follows_write || entry.wanted.footprint || wants_term
         })
     }
@@ -337,7 +338,7 @@ impl DeferredRequests {
         self.entries[number].state.replace(state)
     }
 
-    pub(super) fn note_forwarded(&self, number: usize) {
+    pub(super) fn mark_forwarded(&self, number: usize) {
         self.entries[number].was_forwarded.set(true);
     }
 

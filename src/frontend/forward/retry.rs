@@ -43,7 +43,9 @@ async fn finish_group(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: A
     if attempts.iter().all(|attempt| attempt.call.target().node == dispatcher.me()) {
         wait_until(|waker| dispatcher.are_own_copies_answered(waker)).await;
     }
-    while !requests.only_reads(key) || attempts.iter().any(|it| !it.call.target().only_reads) {
+    while !requests.only_reads(key)
+        || attempts.iter().any(|attempt| !attempt.call.target().only_reads)
+    {
         if let Some(attempt) = attempts.pop() {
             wait_until(|waker| dispatcher.has_ended(&attempt, waker)).await;
             give_up_if_lost(dispatcher, key, &attempt);
@@ -62,7 +64,7 @@ async fn finish_group(dispatcher: &Dispatcher, key: KeyRequests, mut attempts: A
 fn give_up_if_lost(dispatcher: &Dispatcher, key: KeyRequests, attempt: &Attempt) {
     let requests = dispatcher.requests();
     if Dispatcher::is_lost(attempt) {
-        for number in requests.open_of(key).filter(|&it| !requests.reads(it)) {
+        for number in requests.open_of(key).filter(|&number| !requests.reads(number)) {
             requests.set_state(number, State::Failed(Failure::TimedOut));
         }
     }

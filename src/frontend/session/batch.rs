@@ -291,7 +291,7 @@ impl<'a> RequestBatch<'a> {
         unfinished.gaps.push(reply, format, Awaited::Flush);
     }
 
-    /// Notes that the batch has waited behind one that ran into its deadline.
+    /// Records that the batch has waited behind one that ran into its deadline.
     pub(super) fn mark_overdue(&mut self) {
         if let Some(unfinished) = &mut self.unfinished {
             unfinished.requests.mark_overdue();

@@ -77,7 +77,7 @@ impl Gaps {
 
     /// The format for the reply to a deferred request, counted from the first that is still awaited.
     pub(super) fn format_of(&self, request: usize) -> Option<ReplyFormat<'_>> {
-        let mut responses = self.open.iter().filter(|it| matches!(it.awaited, Awaited::Response));
+        let mut responses = self.open.iter().filter(|gap| matches!(gap.awaited, Awaited::Response));
         responses.nth(request).map(|gap| self.format(gap))
     }
 
@@ -157,7 +157,12 @@ impl AnswerWriter<'_> {
     ) {
         let dialect = Dialect::of(format);
         let result = answer.result().or_else(|failure| self.as_miss(request, format, failure));
-        self.count_route(request, dialect, answer, result.as_ref().ok().map(|(it, _)| it));
+        self.count_route(
+            request,
+            dialect,
+            answer,
+            result.as_ref().ok().map(|(response, _)| response),
+        );
         let (response, value) = match result {
             Ok(answered) => answered,
             Err(failure) => {

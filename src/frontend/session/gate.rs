@@ -121,7 +121,7 @@ impl Gate {
 
     /// Remembers whether the request stays in the input, so that it is counted once.
     #[inline]
-    pub(super) fn note_step(&mut self, step: Step) {
+    pub(super) fn end_step(&mut self, step: Step) {
         self.is_counted = matches!(step, Step::Partial | Step::FlushReplies(0));
     }
 
@@ -180,9 +180,12 @@ impl Gate {
             count_refused(client, item, Some(command), requests);
             return Some(line.refuse(command.noreply() || is_quiet_read(command), TOO_MANY, out));
         }
-        let denial = self.rights().zip(line.command).filter(|_| !line.is_resumed).and_then(
-            |(rights, command)| permissions::denial(rights, command, item.map(|it| it.key().key)),
-        );
+        let denial = match (self.rights(), line.command) {
+            (Some(rights), Some(command)) if !line.is_resumed => {
+                permissions::denial(rights, command, item.map(|item| item.key().key))
+            }
+            _ => None,
+        };
         if self.is_login(line, denial) && !is_denied_write(line, denial) {
             let step = self.login.as_mut()?.by_set(client, line.input, line.used, out);
             self.apply_user();
@@ -190,7 +193,7 @@ impl Gate {
         }
         let denial = denial?;
         let name = line.text().split(|&byte| byte == b' ').next().unwrap_or_default();
-        self.note_denial(client, &String::from_utf8_lossy(name), denial);
+        self.report_denial(client, &String::from_utf8_lossy(name), denial);
         let advice =
             if self.user().is_some_and(|user| user.is_default) { "; log in first" } else { "" };
         let reply = format!("CLIENT_ERROR permission denied: {denial}{advice}\r\n");
@@ -236,7 +239,7 @@ impl Gate {
                 binary::status(out.bytes(), &request.header, Status::Busy);
             }
         } else {
-            self.note_denial(client, request.name(), denial?);
+            self.report_denial(client, request.name(), denial?);
             binary::status(out.bytes(), &request.header, Status::Unauthenticated);
         }
         Some(Step::Skip { used: HEADER_BYTES, rest: request.header.body_len })
@@ -261,7 +264,7 @@ impl Gate {
     }
 
     /// Counts a request that the rights of the user do not allow, and logs it.
-    fn note_denial(&self, client: ClientContext<'_>, command: &str, denial: Denial) {
+    fn report_denial(&self, client: ClientContext<'_>, command: &str, denial: Denial) {
         client.counters().requests_denied.add(1);
         let role = match (self.user(), &self.listener_rights) {
             (Some(user), _) => format!("as user {}", String::from_utf8_lossy(&user.user.name)),

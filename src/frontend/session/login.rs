@@ -78,7 +78,7 @@ impl Login {
         if matches!(name, Some(b"mn" | b"quit")) {
             return Step::Close(used);
         }
-        let Some(len) = claimed_body(line).filter(|_| name == Some(b"set")) else {
+        let (Some(b"set"), Some(len)) = (name, claimed_body(line)) else {
             out.bytes().extend_from_slice(reply::UNAUTHENTICATED);
             return Step::Skip { used, rest: claimed_body(line).unwrap_or(0) };
         };
@@ -150,7 +150,7 @@ impl Login {
         used: usize,
         out: &mut Output,
     ) -> Step {
-        let checked = self.pending.take_if(|it| matches!(it.result, LoginResult::Done(_)));
+        let checked = self.pending.take_if(|login| matches!(login.result, LoginResult::Done(_)));
         let Some(PendingLogin { result: LoginResult::Done(found), name, header }) =
             checked.map(|pending| *pending)
         else {

@@ -323,10 +323,11 @@ impl InputState {
         let searched = std::mem::take(&mut self.searched) as usize;
         match (parsed.take(protocol, input, client.worker()), protocol) {
             (Some(command), _) => {
-                let refused = self.gate.as_mut().and_then(|it| it.check_item(client, command, out));
+                let refused =
+                    self.gate.as_mut().and_then(|gate| gate.check_item(client, command, out));
                 let gate = self.gate.as_deref();
                 let step = refused.unwrap_or_else(|| items::serve(batch, gate, command, out));
-                self.note_step(step)
+                self.end_step(step)
             }
             (None, Protocol::Text) => self.other_line(batch, input, searched, out),
             (None, Protocol::Binary) => self.other_packet(batch, input, out),
@@ -334,9 +335,9 @@ impl InputState {
     }
 
     #[inline]
-    fn note_step(&mut self, step: Step) -> Step {
+    fn end_step(&mut self, step: Step) -> Step {
         if let Some(gate) = &mut self.gate {
-            gate.note_step(step);
+            gate.end_step(step);
         }
         step
     }
@@ -393,7 +394,7 @@ impl InputState {
             Ok(_) => refuse_line(client, Refusal::KeyNotBase64, line, used, out),
             Err(refusal) => refuse_line(client, *refusal, line, used, out),
         });
-        self.note_step(step)
+        self.end_step(step)
     }
 
     /// Handles a binary request that concerns no item, or is invalid.
@@ -424,7 +425,7 @@ impl InputState {
             let sequel = admin::binary(batch, self.gate.as_deref(), &request, out);
             self.follow(client, sequel, used, out)
         });
-        self.note_step(step)
+        self.end_step(step)
     }
 
     /// Goes on after an admin command that takes `used` bytes of the input.

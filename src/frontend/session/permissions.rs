@@ -117,7 +117,7 @@ fn groups_of(rights: &Rights, command: &Command<'_>) -> CommandGroups {
             AdminCommand::FlushAll { .. } => groups_of_flush(rights),
             // There is only room for so many floors, so an application cannot make up prefixes.
             AdminCommand::FlushPrefix(prefix)
-                if decoded_prefix(prefix).is_some_and(|it| rights.keys.name(&it)) =>
+                if decoded_prefix(prefix).is_some_and(|prefix| rights.keys.name(&prefix)) =>
             {
                 groups_of_flush(rights)
             }

@@ -106,7 +106,9 @@ impl LocalPart {
         client.front().stats.slow_log.has_room(client.worker().number(), time_ms, total).then(
             || SlowRequest {
                 time_ms,
-                client: client.address().map_or_else(|| "unix".to_owned(), |it| it.to_string()),
+                client: client
+                    .address()
+                    .map_or_else(|| "unix".to_owned(), |address| address.to_string()),
                 total_s: total.as_secs_f64(),
                 queue_s: self.queued.as_secs_f64(),
                 lock_s: self.lock_wait.as_secs_f64(),
@@ -158,7 +160,7 @@ impl WaitTimer {
                 None => (None, None, &mut entry.primary_s),
             };
             *part_s = waited.as_secs_f64();
-            entry.waited_for = node.map(|it| client.front().overviews.last().members.name(it));
+            entry.waited_for = node.map(|node| client.front().overviews.last().members.name(node));
             (entry.command, entry.key) = self.describe(request, gaps, forwarding);
             SlowRequest { batch: gaps.len() as u64, ..entry }
         });
@@ -181,7 +183,8 @@ impl WaitTimer {
     ) -> (String, String) {
         let first = forwarding.next_request();
         let number = request.or(self.input.is_empty().then_some(first));
-        let deferred = number.and_then(|it| Some((it, gaps.format_of(it.checked_sub(first)?)?)));
+        let deferred =
+            number.and_then(|number| Some((number, gaps.format_of(number.checked_sub(first)?)?)));
         let Some((number, format)) = deferred else { return describe(self.protocol, &self.input) };
         let request = forwarding.requests().get(number);
         (format.command_name(&request).to_owned(), UriEncoded(request.key.bytes()).to_string())

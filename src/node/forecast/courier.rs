@@ -65,7 +65,7 @@ impl SampleCourier {
     }
 
     /// Learns which rate a node wants, and whether it knows that of this one.
-    pub(super) fn note_batch(&mut self, from: NodeId, batch: &SampleBatch, own_rate: SampleRate) {
+    pub(super) fn learn_rates(&mut self, from: NodeId, batch: &SampleBatch, own_rate: SampleRate) {
         if let Some(primary) = self.primary(from) {
             primary.are_too_many &= primary.rate == batch.wanted_rate;
             primary.rate = batch.wanted_rate;
@@ -75,13 +75,16 @@ impl SampleCourier {
 
     /// Queues the workers' lists of one round.
     pub(super) fn sort(&mut self, lists: &[Vec<u8>], view: &ClusterView) {
-        let waiting_bytes: usize = self.primaries.iter().map(|it| it.accesses.len()).sum();
+        let waiting_bytes: usize =
+            self.primaries.iter().map(|primary| primary.accesses.len()).sum();
         let mut has_dropped = lists.iter().any(|list| list.len() >= LIST_BYTES_HIGH);
         for access in lists.iter().flat_map(|list| KeyAccess::read_list(list)) {
             self.excess += 1;
             let hash = view.hash(access.key.bytes());
             let primary = view.primary(hash).and_then(|node| self.primary(node));
-            let Some(primary) = primary.filter(|it| it.rate.includes(hash)) else { continue };
+            let Some(primary) = primary.filter(|primary| primary.rate.includes(hash)) else {
+                continue;
+            };
             if waiting_bytes < WAITING_BYTES_HIGH && primary.accesses.len() < LIST_BYTES_HIGH {
                 access.append_to(&mut primary.accesses);
             } else {
@@ -92,7 +95,9 @@ impl SampleCourier {
         if has_dropped || self.excess > BURST_ACCESSES {
             self.excess = 0;
             let densest = self.densest_rate();
-            self.primaries.iter_mut().for_each(|it| it.are_too_many |= it.rate == densest);
+            self.primaries
+                .iter_mut()
+                .for_each(|primary| primary.are_too_many |= primary.rate == densest);
         }
     }
 

@@ -87,7 +87,7 @@ impl Forecaster {
         incoming.extend(outgoing.extract_if(.., |(node, _)| *node == self.me));
         for (from, batch) in incoming {
             self.simulate(&batch, view, now);
-            self.courier.note_batch(from, &batch, self.simulator.rate());
+            self.courier.learn_rates(from, &batch, self.simulator.rate());
         }
         self.follow_flushes(now);
         if self.ticked_at_s != now.unix_s() {
@@ -149,7 +149,8 @@ impl Forecaster {
         self.simulator.tick(memory, now);
         self.window.update(&self.simulator, &self.real.reads(), now);
         let namespaces = self.simulator.shape().namespaces.iter();
-        let counts = namespaces.map(|(id, it)| (it.name().to_owned(), self.simulator.counts(id)));
+        let counts = namespaces
+            .map(|(id, namespace)| (namespace.name().to_owned(), self.simulator.counts(id)));
         self.forecast.publish(ForecastResults {
             rate: self.simulator.rate(),
             counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
@@ -191,6 +192,6 @@ impl RealCache {
 
     fn reads(&self) -> Vec<ReadCounts> {
         let totals = self.namespaces.totals_by_number(&self.store);
-        totals.iter().map(|it| ReadCounts { hits: it.hits, misses: it.misses }).collect()
+        totals.iter().map(|total| ReadCounts { hits: total.hits, misses: total.misses }).collect()
     }
 }

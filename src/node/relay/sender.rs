@@ -111,7 +111,9 @@ impl<'a> RemoteConnection<'a> {
         };
         if software == ServerSoftware::Memcached {
             target.fleet_server().ok_or(RemoteError::NoCluster)?;
-            server.has_meta_commands().await?.then_some(()).ok_or(RemoteError::TooOld)?;
+            if !server.has_meta_commands().await? {
+                return Err(RemoteError::TooOld);
+            }
         }
         let dump_turn = Semaphore::new(1);
         Ok(Self { parts, target, server, software, address, dump_turn }.send_for_ever().await?)
@@ -148,7 +150,7 @@ impl<'a> RemoteConnection<'a> {
                         }
                     }
                     if !std::mem::replace(&mut has_recovered, true) {
-                        self.note_recovery();
+                        self.clear_error();
                     }
                 }
                 batch = next_batch, if has_room => {
@@ -169,11 +171,14 @@ impl<'a> RemoteConnection<'a> {
         }
     }
 
-    fn note_recovery(&self) {
+    fn clear_error(&self) {
         if self.parts.remotes.set_error(self.target.id(), None).is_some() {
             let name = &self.target.remote().name;
-            let server =
-                self.target.fleet_server().map(|it| format!(" at {it}")).unwrap_or_default();
+            let server = self
+                .target
+                .fleet_server()
+                .map(|server| format!(" at {server}"))
+                .unwrap_or_default();
             info!("passing invalidations on to {name}{server} again");
         }
     }

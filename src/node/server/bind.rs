@@ -166,9 +166,10 @@ fn addresses(
         match bound.collect() {
             Err(StartError::Taken(_)) if port_offset < tries => port_offset += 1,
             Err(error) => return Err(error),
+            Ok(listeners) if port_offset == 0 => return Ok((listeners, None)),
             Ok(listeners) => {
                 let wanted = config.listen.first().map(|at| at.address.port());
-                return Ok((listeners, wanted.filter(|_| port_offset > 0)));
+                return Ok((listeners, wanted));
             }
         }
     }

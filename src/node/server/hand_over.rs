@@ -87,10 +87,10 @@ struct TransferId {
 }
 
 impl HandOverProgress {
-    /// Takes note of a report, and returns whether any work has come further.
+    /// Takes in a report, and returns whether any work has come further.
     fn advance(&mut self, report: &ClusterReport) -> bool {
         let mut has_advanced = false;
-        let mut note = |measure, reached: u64| {
+        let mut reach = |measure, reached: u64| {
             let furthest = self.furthest.entry(measure).or_default();
             has_advanced |= reached > *furthest;
             *furthest = reached.max(*furthest);
@@ -103,13 +103,13 @@ impl HandOverProgress {
                     to: transfer.to.clone(),
                     slots: transfer.slots,
                 };
-                note(WorkMeasure::Sent(id.clone()), transfer.bytes);
-                note(WorkMeasure::Scanned(id), (transfer.share_done * 1e6) as u64);
+                reach(WorkMeasure::Sent(id.clone()), transfer.bytes);
+                reach(WorkMeasure::Scanned(id), (transfer.share_done * 1e6) as u64);
             }
         }
         for member in &report.members {
             let steps = member.report.as_ref().map_or(0, |report| report.purge_steps);
-            note(WorkMeasure::Purged(member.node_id.clone(), member.generation), steps);
+            reach(WorkMeasure::Purged(member.node_id.clone(), member.generation), steps);
         }
         has_advanced
     }

@@ -214,7 +214,7 @@ fn members(statistics: &Statistics) {
         peer(node, &name, other, statistics);
     }
     for dead in
-        statistics.departures.locked().dead().filter(|it| !overview.is_up(NodeId(it.node_id)))
+        statistics.departures.locked().dead().filter(|dead| !overview.is_up(NodeId(dead.node_id)))
     {
         gauge!("ringcached_member_up", "member" => dead.name.clone()).set(0);
     }
@@ -248,7 +248,7 @@ fn peer(node: NodeId, name: &str, other: &Member, statistics: &Statistics) {
     if let Some(peer) = &peer {
         counter!("ringcached_peer_calls_failed_total", labels()).absolute(peer.failed_calls());
     }
-    if let Some(peer) = peer.filter(|_| is_linked) {
+    if is_linked && let Some(peer) = peer {
         gauge!("ringcached_peer_round_trip_seconds", labels()).set(peer.round_trip());
         gauge!("ringcached_peer_calls", labels()).set(peer.calls() as f64);
     }
@@ -358,7 +358,7 @@ mod tests {
         // With two copies on two nodes, each node has all slots.
         assert_eq!(
             fair.map(|series| value(&text, &series)),
-            [slots / 4, slots].map(|it| it.to_string())
+            [slots / 4, slots].map(|count| count.to_string())
         );
     }
 }

@@ -61,7 +61,8 @@ impl Statistics {
 
     async fn of_cluster(&self, grace: Duration, own: NodeAnswer, now: Timestamp) -> ClusterReport {
         let overview = self.overviews.last();
-        let others = overview.members.iter().filter(|&(node, it)| node != self.me && it.is_live());
+        let others =
+            overview.members.iter().filter(|&(node, member)| node != self.me && member.is_live());
         let others: Vec<NodeId> = others.map(|(node, _)| node).collect();
         let answers = self.inspection.collect_reports(&others, now).await;
         let mut answers: BTreeMap<NodeId, Option<NodeAnswer>> =
@@ -206,7 +207,9 @@ fn add_departures(
     for departure in departures {
         let node = NodeId(departure.node_id);
         let known = members.get(&node);
-        if known.is_some_and(|it| it.health != "down" || it.generation > departure.generation) {
+        if known
+            .is_some_and(|known| known.health != "down" || known.generation > departure.generation)
+        {
             continue;
         }
         let Departure { fate, since_ms, .. } = departure;
@@ -214,13 +217,12 @@ fn add_departures(
         if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
             let member = members.remove(&node).filter(|member| member.name.is_some());
             let down_for = Duration::from_millis(now_ms.saturating_sub(since_ms));
+            let may_return = matches!(fate, Fate::Died | Fate::Stopped);
+            let grace_left = if may_return { grace.checked_sub(down_for) } else { None };
             let member = MemberReport {
                 stopped: fate == Fate::Stopped,
                 down_for_s: (fate == Fate::Died).then_some(down_for.as_secs_f64()),
-                grace_left_s: grace
-                    .checked_sub(down_for)
-                    .filter(|_| matches!(fate, Fate::Died | Fate::Stopped))
-                    .map(|left| left.as_secs_f64()),
+                grace_left_s: grace_left.map(|left| left.as_secs_f64()),
                 ..member.unwrap_or_else(|| departed_member(departure))
             };
             members.insert(node, member);
@@ -325,7 +327,7 @@ fn other_member(node: NodeId, member: &Member, statistics: &Statistics) -> Membe
         round_trip_s: round_trip_s.filter(|&round_trip_s| round_trip_s > 0.0),
         calls: linked.map_or(0, |peer| peer.calls() as u64),
         stale_slots: if member.is_live() { statistics.repairs.stale.count(node).into() } else { 0 },
-        impairment: info.impairment.clone().filter(|_| member.is_live() || has_withdrawn),
+        impairment: if member.is_live() || has_withdrawn { info.impairment.clone() } else { None },
         ..info
     }
 }

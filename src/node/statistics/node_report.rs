@@ -125,7 +125,8 @@ pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
 
 fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
     let overview = statistics.overviews.last();
-    let live = overview.members.iter().filter(|(node, it)| *node != statistics.me && it.is_live());
+    let live =
+        overview.members.iter().filter(|(node, member)| *node != statistics.me && member.is_live());
     let silent = live.filter(|&(node, _)| statistics.peers.breakers().is_open(node));
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
@@ -143,7 +144,7 @@ fn nearest_round_trip(statistics: &Statistics) -> Option<Duration> {
     let overview = statistics.overviews.last();
     let zone = &overview.info.as_ref()?.zone;
     let is_near =
-        |node: NodeId| overview.members.current_info(node).is_some_and(|it| it.zone == *zone);
+        |node: NodeId| overview.members.current_info(node).is_some_and(|info| info.zone == *zone);
     let near =
         statistics.peers.all().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
     near.map(|peer| peer.round_trip()).filter(|time| !time.is_zero()).min()
@@ -243,8 +244,9 @@ impl Recent {
 
     fn executed_hit_ratio(&self) -> Option<f64> {
         let forwarded = self.clients.reads_forwarded + self.clients.touches_forwarded;
-        let reads = self.executed(|it| it.cmd_get + it.cmd_touch, forwarded);
-        let hits = self.executed(|it| it.get_hits + it.touch_hits, self.clients.hits_forwarded);
+        let reads = self.executed(|sums| sums.cmd_get + sums.cmd_touch, forwarded);
+        let hits =
+            self.executed(|sums| sums.get_hits + sums.touch_hits, self.clients.hits_forwarded);
         (reads > 0).then(|| (hits as f64 / reads as f64).min(1.0))
     }
 

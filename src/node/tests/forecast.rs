@@ -49,7 +49,8 @@ fn each_command_is_sampled_by_its_effect() {
         client.send(format!("{request}\r\n").as_bytes());
         client.wait_s(1);
         let list = client.node.replication.telemetry.stats.key_sample.take().concat();
-        let sampled = KeyAccess::read_list(&list).map(|it| (it.kind, it.value_len, it.left_s));
+        let sampled = KeyAccess::read_list(&list)
+            .map(|access| (access.kind, access.value_len, access.left_s));
         assert_eq!(sampled.collect::<Vec<_>>(), expected, "{request}");
     }
 }

@@ -101,9 +101,10 @@ fn flush_everywhere(
     }
     let from = out.bytes().len();
     confirm(out);
-    let Some(order) = flush(client, keys, delay).filter(|_| client.worker().is_clustered()) else {
+    let Some(order) = flush(client, keys, delay) else { return Sequel::Continue };
+    if !client.worker().is_clustered() {
         return Sequel::Continue;
-    };
+    }
     batch.await_flush(order, format, from..out.bytes().len());
     Sequel::EndBatch
 }
@@ -117,9 +118,9 @@ fn flush(client: ClientContext<'_>, keys: &KeyPrefixes, delay: i32) -> Option<Fl
         Expiry::At(second) => Timestamp::from_unix_ms(u64::from(second.saturating_sub(1)) * 1000),
         Expiry::Never => now,
     };
-    let fate = match expiry.left_s(now).filter(|_| at > now) {
-        Some(left_s) => format!("expire in {left_s} s"),
-        None => "are gone".to_owned(),
+    let fate = match expiry.left_s(now) {
+        Some(left_s) if at > now => format!("expire in {left_s} s"),
+        _ => "are gone".to_owned(),
     };
     if keys.are_all() {
         client.counters().flushes.add(1);

@@ -64,7 +64,10 @@ impl ItemDump {
     /// Lists some more items. Returns whether the list has ended.
     pub(crate) fn proceed(&mut self, store: &Store, now: Timestamp, out: &mut Output) -> bool {
         for _ in 0..PIECES_MAX {
-            let Some(position) = self.from.filter(|_| !self.is_full()) else {
+            if self.is_full() {
+                self.from = None;
+            }
+            let Some(position) = self.from else {
                 out.bytes().extend_from_slice(self.form.end());
                 return true;
             };

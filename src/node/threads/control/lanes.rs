@@ -62,9 +62,11 @@ pub(super) fn bind_lanes(
     let (control_links, control_lane) = bind(hello, port.or(after_gossip(1)))?;
     let address = control_links.local_addr();
     // The lane has another port if that of UDP is taken.
-    let watch_listener = listener
-        .filter(|_| port == Some(address.port()))
-        .or_else(|| Some(listen_tcp(address.ip(), [address.port()])?.1));
+    let watch_listener = if port == Some(address.port()) {
+        listener
+    } else {
+        listen_tcp(address.ip(), [address.port()]).map(|(_, listener)| listener)
+    };
     if watch_listener.is_none() {
         warn!(
             "other nodes cannot watch this process, because TCP port {address} is taken: if it \

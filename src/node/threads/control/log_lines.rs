@@ -135,7 +135,8 @@ impl NodeLog {
         // A new node goes back and forth between these two if its hand-over has to be repeated.
         let state = if info.state == NodeState::Synced { NodeState::Joining } else { info.state };
         let before = self.logged.get(&info.node);
-        let is_known = before.is_some_and(|it| (it.generation, it.state) == (generation, state));
+        let is_known =
+            before.is_some_and(|before| (before.generation, before.state) == (generation, state));
         if !is_known {
             let joins = state == NodeState::Joining;
             let has_served = !joins || before.is_some_and(|before| before.has_served);
@@ -167,7 +168,7 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
         cause => cause.to_string(),
     };
     warn!(node = name, "node {name} is down: {cause}. Other nodes are taking over its keys");
-    let live = 1 + members.iter().filter(|(_, it)| it.is_live()).count();
+    let live = 1 + members.iter().filter(|(_, member)| member.is_live()).count();
     // Gossip also tells of nodes that have left for good.
     let down = members.iter().filter(|(_, member)| !member.is_live());
     let infos = down.filter_map(|(_, member)| member.info.as_ref());
@@ -285,7 +286,10 @@ mod tests {
         let mut log = NodeLog::new(&in_state(NodeState::Joining));
         let states =
             [NodeState::Joining, NodeState::Synced, NodeState::Joining, NodeState::Serving];
-        assert_eq!(states.map(|it| log.is_new_state(&in_state(it))), [true, false, false, true]);
+        assert_eq!(
+            states.map(|state| log.is_new_state(&in_state(state))),
+            [true, false, false, true]
+        );
     }
 
     #[test]

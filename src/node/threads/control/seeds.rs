@@ -106,12 +106,12 @@ impl SeedSearch {
         }
     }
 
-    /// Notes that a seed belongs to another cluster.
+    /// Records that a seed belongs to another cluster.
     pub(crate) fn rejected(&mut self, by: SocketAddr, since_start: Duration) {
         self.rejected.insert(by, since_start);
     }
 
-    /// Notes that the seeds ignore this node, because the process at `by` has its ID.
+    /// Records that the seeds ignore this node, because the process at `by` has its ID.
     pub(crate) fn id_in_use(&mut self, by: SocketAddr, since_start: Duration) {
         self.id_holder = Some((by, since_start));
     }
@@ -128,7 +128,9 @@ impl SeedSearch {
         unresolved: &[Box<str>],
         since_start: Duration,
     ) -> Vec<Box<str>> {
-        if let Some(by) = self.id_holder(since_start).filter(|_| !unmet.is_empty()) {
+        if !unmet.is_empty()
+            && let Some(by) = self.id_holder(since_start)
+        {
             return vec![format!("the process at {by} is still using this node's ID").into()];
         }
         self.silent.send_if_modified(|silent| {
