@@ -120,6 +120,28 @@ fn vague_subject(line: &str) -> Option<String> {
     VAGUE_SUBJECTS.into_iter().find(begins).map(|subject| format!("begins with \"{subject}\""))
 }
 
+/// Habits that hide what code means, and what to do instead.
+const DIALECT: [(&[&str], &str); 3] = [
+    (&["|it|", "|&it|"], "name the parameter after what it is"),
+    (&[".filter(|_|", ".take_if(|_|"], "write an `if`"),
+    (&["fn note_"], "use a verb that says what changes"),
+];
+
+#[test]
+fn the_source_has_no_dialect() {
+    assert_no_findings(sources("src"), dialect);
+    for line in ["all.any(|it| it.is_live())", "call.filter(|_| is_live)", "fn note_exit() {"] {
+        assert!(dialect(line).is_some(), "{line}");
+    }
+    assert_eq!(dialect("all.filter(|item| item.is_live()) // not |it|"), None);
+}
+
+fn dialect(line: &str) -> Option<String> {
+    let code = code(line);
+    let found = DIALECT.iter().find(|(forms, _)| forms.iter().any(|&form| code.contains(form)));
+    found.map(|&(_, advice)| advice.to_owned())
+}
+
 /// Names that readers expect to find in several modules.
 const SHARED_TYPE_NAMES: [&str; 3] = ["Config", "Error", "Result"];
 
