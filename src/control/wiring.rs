@@ -1,15 +1,27 @@
-//! Builds what the controller shares with other threads.
+//! Builds what the controller shares with other threads, and those of its parts that are made of
+//! several others.
 
 use crate::configuration::NodeConfiguration;
+use crate::controller::ControllerConfig;
 use crate::decisions::stop_risk::RiskAssessor;
+use crate::decisions::symptoms::Symptoms;
+use crate::decisions::withdrawal::Withdrawal;
 use crate::departures::Departures;
 use crate::draining::DrainHandle;
-use crate::failover::held_back::FailoverCounters;
+use crate::epochs::RecorderParts;
+use crate::failover::Takeover;
+use crate::failover::held_back::{Failover, FailoverCounters};
+use crate::failover::leases::PrimaryLeases;
+use crate::failover::read_leases::ReadLeases;
 use crate::inspection::Inspection;
 use crate::roster::ClientRoster;
+use crate::syncs::PeerSyncs;
+use crate::syncs::slot_sync::SlotSync;
 use ringcached_cluster::ClusterSettings;
-use ringcached_replication::ReplicationParts;
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{ReplicationParts, Router};
 use ringcached_sync::Published;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 /// The parts that exist before the controller does, and after it has ended. This list is for wiring
@@ -56,5 +68,73 @@ impl ControlParts {
             ),
             departures,
         }
+    }
+}
+
+pub(crate) fn takeover(
+    parts: &ReplicationParts,
+    control: &ControlParts,
+    router: &Rc<Router>,
+    config: &ControllerConfig,
+) -> Takeover {
+    let leases = PrimaryLeases::new(
+        &parts.authority,
+        &parts.mirrors,
+        &parts.clock,
+        parts.config.read_from,
+        config.detection_time,
+    );
+    let read_leases = ReadLeases::new(&parts.readers, &parts.repairs, parts.config.write_ack);
+    let failover =
+        Failover::new(router, &parts.authority, &parts.store, &parts.clock, &control.failovers);
+    Takeover::new(leases, read_leases, failover, router, &parts.peers, &parts.work, &parts.clock)
+}
+
+pub(crate) fn peer_syncs(
+    parts: &ReplicationParts,
+    router: &Rc<Router>,
+    started: Timestamp,
+) -> PeerSyncs {
+    let sync = SlotSync::new(
+        router,
+        &parts.store,
+        &parts.peers,
+        &parts.repairs,
+        &parts.overviews,
+        &parts.clock,
+        started,
+    );
+    PeerSyncs::new(&parts.repairs, router, sync)
+}
+
+pub(crate) fn withdrawal(
+    parts: &ReplicationParts,
+    control: &ControlParts,
+    config: &ControllerConfig,
+) -> Withdrawal {
+    let symptoms = Symptoms::new(&parts.telemetry.heartbeats, parts.threads, config.detection_time);
+    Withdrawal::new(
+        &parts.view,
+        &control.drain,
+        &parts.peers,
+        config.min_nodes_for_writes,
+        symptoms,
+        config.detection_time,
+    )
+}
+
+pub(crate) fn recorder_parts(parts: &ReplicationParts, config: &ControllerConfig) -> RecorderParts {
+    RecorderParts {
+        store: Arc::clone(&parts.store),
+        view: parts.view.clone(),
+        clock: Arc::clone(&parts.clock),
+        authority: Arc::clone(&parts.authority),
+        peers: Arc::clone(&parts.peers),
+        work: parts.work.clone(),
+        journal: Arc::clone(&parts.journal),
+        trust: Arc::clone(&parts.trust),
+        readers: Arc::clone(&parts.readers),
+        repairs: Arc::clone(&parts.repairs),
+        min_nodes_for_writes: config.min_nodes_for_writes,
     }
 }

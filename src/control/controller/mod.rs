@@ -26,7 +26,6 @@ use crate::decisions::leaving::Leaver;
 use crate::decisions::possible_exit::ExitProbes;
 use crate::decisions::reachability::UnlinkedPeers;
 use crate::decisions::ring_follower::RingFollower;
-use crate::decisions::symptoms::Symptoms;
 use crate::decisions::withdrawal::Withdrawal;
 use crate::discovery::DiscoveryScope;
 use crate::draining::DrainHandle;
@@ -40,7 +39,7 @@ use crate::upkeep::clocks::ClockWatch;
 use crate::upkeep::floor_spreader::FloorSpreader;
 use crate::upkeep::namespaces::NamespaceWatch;
 use crate::upkeep::outbox_closing::OutboxClosing;
-use crate::wiring::ControlParts;
+use crate::wiring::{self, ControlParts};
 use ringcached_calls::Peers;
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{
@@ -151,8 +150,6 @@ impl Controller {
             // A node that serves from the start forms a ring of its own.
             follower.bootstrap(&info, vec![info.ring_node()], info.configured);
         }
-        let symptoms =
-            Symptoms::new(&parts.telemetry.heartbeats, parts.threads, config.detection_time);
         let mut controller = Self {
             // No waker is needed: the controller polls on every tick and after every batch of frames.
             server: PeerServer::new(parts, &worker, inspector, || {}),
@@ -186,14 +183,7 @@ impl Controller {
                 &parts.view,
                 &parts.clock,
             ),
-            withdrawal: Withdrawal::new(
-                &parts.view,
-                &control.drain,
-                &parts.peers,
-                config.min_nodes_for_writes,
-                symptoms,
-                config.detection_time,
-            ),
+            withdrawal: wiring::withdrawal(parts, control, &config),
             unlinked: UnlinkedPeers::new(config.detection_time),
             joiner: Joiner::new(config, &parts.overviews, &parts.authority, started),
             exits: ExitProbes::default(),

@@ -14,19 +14,15 @@ pub(crate) mod view_publisher;
 use crate::configuration::NodeConfiguration;
 use crate::controller::ControllerConfig;
 use crate::effects::{ControlEffect, EffectQueue};
-use crate::epochs::{EpochRecorder, RecorderParts};
+use crate::epochs::EpochRecorder;
 use crate::failover::Takeover;
-use crate::failover::held_back::Failover;
-use crate::failover::leases::PrimaryLeases;
-use crate::failover::read_leases::ReadLeases;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{LifecycleEffect, LifecycleInput};
 use crate::messages::SyncedBy;
 use crate::reconciler::rediscovery::Rediscovery;
-use crate::syncs::slot_sync::SlotSync;
 use crate::syncs::{PeerSyncs, SyncInput};
 use crate::transmit::ControlCall;
-use crate::wiring::ControlParts;
+use crate::wiring::{self, ControlParts};
 use fallback::Fallback;
 use purging::Purging;
 use ringcached_calls::{InfoVersion, Peers};
@@ -91,41 +87,9 @@ impl Reconciler {
         router: &Rc<Router>,
         started: Timestamp,
     ) -> Self {
-        let for_recorder = RecorderParts {
-            store: Arc::clone(&parts.store),
-            view: parts.view.clone(),
-            clock: Arc::clone(&parts.clock),
-            authority: Arc::clone(&parts.authority),
-            peers: Arc::clone(&parts.peers),
-            work: parts.work.clone(),
-            journal: Arc::clone(&parts.journal),
-            trust: Arc::clone(&parts.trust),
-            readers: Arc::clone(&parts.readers),
-            repairs: Arc::clone(&parts.repairs),
-            min_nodes_for_writes: config.min_nodes_for_writes,
-        };
-        let leases = PrimaryLeases::new(
-            &parts.authority,
-            &parts.mirrors,
-            &parts.clock,
-            parts.config.read_from,
-            config.detection_time,
-        );
-        let read_leases = ReadLeases::new(&parts.readers, &parts.repairs, parts.config.write_ack);
-        let failover =
-            Failover::new(router, &parts.authority, &parts.store, &parts.clock, &control.failovers);
-        let sync = SlotSync::new(
-            router,
-            &parts.store,
-            &parts.peers,
-            &parts.repairs,
-            &parts.overviews,
-            &parts.clock,
-            started,
-        );
         Self {
             recorder: EpochRecorder::new(
-                for_recorder,
+                wiring::recorder_parts(parts, config),
                 saved,
                 &info,
                 config.detection_time,
@@ -154,16 +118,8 @@ impl Reconciler {
                 &parts.cluster_clock,
                 config.discovery,
             ),
-            takeover: Takeover::new(
-                leases,
-                read_leases,
-                failover,
-                router,
-                &parts.peers,
-                &parts.work,
-                &parts.clock,
-            ),
-            syncs: PeerSyncs::new(&parts.repairs, router, sync),
+            takeover: wiring::takeover(parts, control, router, config),
+            syncs: wiring::peer_syncs(parts, router, started),
             refills_at_announce: 0,
             fallback: Fallback::default(),
             purging: Purging::new(

@@ -315,6 +315,7 @@ impl Running {
         let server = ServerHandle::new(&clients);
         let LoadedMemory { store, outbox, epochs, read, .. } = memory(&config, &layout)?;
         bind::open(&listeners)?;
+        let host = node_host(&config, &server, &bound, tls.clone());
         let cluster_config = config.cluster.as_ref();
         let settings = Settings {
             cluster_name: cluster_config.map(|cluster| cluster.name.clone()).unwrap_or_default(),
@@ -326,24 +327,6 @@ impl Running {
             ..config.settings
         };
         let view = SharedView::new(ClusterView::settled(&ring));
-        let certificates = cluster_config.and_then(|cluster| cluster.certificates.clone());
-        // They were read before there was a log.
-        if let Some(peers) = &certificates {
-            peers.warn_of_expiry();
-        }
-        let host = NodeHost {
-            write_ack: cluster_config.map(|cluster| cluster.write_ack),
-            buffers: Arc::clone(&server.budget),
-            connections: Some(ConnectionLines {
-                server: server.clone(),
-                tls: tls.clone(),
-                peers: certificates,
-            }),
-            listener_rights: bound.rights.clone(),
-            address: bound.advertised(),
-            log: config.log,
-            shutdown: shutdown_by(server.stopper.clone()),
-        };
         let node =
             Arc::new(NodeParts::new(config.node.id, settings, store, view, Clock::system(), &host));
         let log = ConnectionLog::new(&node.replication.telemetry.watch, clients.connections_max);
@@ -556,6 +539,29 @@ struct RelayGuard(Arc<Relay>);
 impl Drop for RelayGuard {
     fn drop(&mut self) {
         self.0.finish();
+    }
+}
+
+fn node_host(
+    config: &ServerConfig,
+    server: &ServerHandle,
+    bound: &BoundListeners,
+    tls: Option<Arc<Tls>>,
+) -> NodeHost {
+    let cluster = config.cluster.as_ref();
+    let certificates = cluster.and_then(|cluster| cluster.certificates.clone());
+    // They were read before there was a log.
+    if let Some(peers) = &certificates {
+        peers.warn_of_expiry();
+    }
+    NodeHost {
+        write_ack: cluster.map(|cluster| cluster.write_ack),
+        buffers: Arc::clone(&server.budget),
+        connections: Some(ConnectionLines { server: server.clone(), tls, peers: certificates }),
+        listener_rights: bound.rights.clone(),
+        address: bound.advertised(),
+        log: config.log.clone(),
+        shutdown: shutdown_by(server.stopper.clone()),
     }
 }
 

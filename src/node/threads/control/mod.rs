@@ -204,6 +204,25 @@ pub(crate) struct NodeStart {
 }
 
 impl NodeStart {
+    /// The greeting on its links, without the ports of the lanes.
+    fn hello(&self, config: &ClusterConfig) -> Hello {
+        let layout = config.layout();
+        Hello {
+            versions: Versions::OURS,
+            cluster: config.name.as_str().into(),
+            slot_bits: layout.slot_bits,
+            layout: layout_fingerprint(&layout),
+            node: self.node.id,
+            name: config.node_name.as_str().into(),
+            generation: self.generation,
+            lane: 0,
+            lanes: Box::default(),
+            bulk: 0,
+            dialled: None,
+            confirms: None,
+        }
+    }
+
     /// The first info that the node announces.
     pub(crate) fn info(
         &self,
@@ -256,27 +275,6 @@ const SEED_CHECK_PERIOD: Duration = Duration::from_millis(50);
 const STEPPED_DOWN: &str = "this node stopped serving: it has no links to most serving nodes, \
     though gossip reaches them. It will rejoin once the links are back";
 
-/// Passes on what gossip reports. If the task of gossip panics, the node stops.
-fn reporter(
-    inbox: Arc<EventQueue>,
-    node: &Arc<NodeParts>,
-) -> impl FnMut(GossipReport) + Send + 'static {
-    let guard = node.shutdown.on_panic();
-    let refusals = Arc::clone(&node.refusals);
-    move |report| {
-        // The closure, and so the task, owns it.
-        let _ = &guard;
-        match report {
-            GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event)),
-            GossipReport::DatagramDropped { from, why, .. } => {
-                refusals.reject(IGNORED_GOSSIP, from, &why.to_string(), now());
-            }
-            GossipReport::RejectedBySeed(by) => inbox.put(ControlEvent::Rejected(by)),
-            GossipReport::IdInUse(other) => inbox.put(ControlEvent::IdInUse(other)),
-        }
-    }
-}
-
 /// The event loop of the control thread: gossip, links and the controller.
 pub(crate) struct ControlLoop {
     controller: Controller,
@@ -328,25 +326,11 @@ impl ControlLoop {
         node.replication.store.replica().keep_tombstones();
         node.control.drain.set_joined();
         let secrets = config.keyring.replacements();
-        let layout = config.layout();
         let address = config.address(&socket)?;
         let seed_search = SeedSearch::new(&config);
         let generation = start.generation;
         let inbox = Arc::new(EventQueue::new(node));
-        let hello = Hello {
-            versions: Versions::OURS,
-            cluster: config.name.as_str().into(),
-            slot_bits: layout.slot_bits,
-            layout: layout_fingerprint(&layout),
-            node: start.node.id,
-            name: config.node_name.as_str().into(),
-            generation,
-            lane: 0,
-            lanes: Box::default(),
-            bulk: 0,
-            dialled: None,
-            confirms: None,
-        };
+        let hello = start.hello(&config);
         let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
             bind_lanes(&config, hello, socket.local_addr()?, &node.settings)?;
         for (worker, lane) in start.workers.drain(..).zip(workers) {
@@ -359,7 +343,6 @@ impl ControlLoop {
         let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
-
         let info = NodeInfo { is_warm: node.replication.store.stats().items > 0, ..info };
         let log = NodeLog::new(&info);
         let me = NodeGeneration { node: start.node.id, generation };
@@ -367,28 +350,21 @@ impl ControlLoop {
         let on_end = move |ended| events.put(ControlEvent::Ended(ended));
         let process_watch =
             ProcessWatch::start(me, watch_listener, &config.keyring, &config.name, on_end);
-        let controller = controller_config(&config, &node.settings, &seed_search);
-        let epochs = start.epochs;
-        let start = GossipStart {
-            config: config.gossip.clone(),
-            seal,
-            me: info.clone(),
-            seeds: config.join.clone(),
-            random: random_id().0,
-            time: gossip_time(&node.replication.cluster_clock),
-        };
-        let gossip = Gossip::start(start, socket, reporter(Arc::clone(&inbox), node))?;
+        let gossip = start_gossip(&config, seal, &info, socket, &inbox, node)?;
         let thread = node.replication.threads.control();
-        let controller = node.controller(controller, info, epochs.locked().take(), thread);
+        let saved = start.epochs.locked().take();
+        let for_controller = controller_config(&config, &node.settings, &seed_search);
+        let controller = node.controller(for_controller, info, saved, thread);
         let (bulk, bulk_lane) = bulk;
-        let transfers = super::transfer::start(bulk_lane, Arc::clone(&bulk), Arc::clone(node))?;
+        let transfer_thread =
+            super::transfer::start(bulk_lane, Arc::clone(&bulk), Arc::clone(node))?;
         Ok(Self {
             controller,
             gossip,
             control_links,
             lanes,
             bulk,
-            transfer_thread: transfers,
+            transfer_thread,
             process_watch,
             inbox,
             generation,
@@ -400,7 +376,7 @@ impl ControlLoop {
             config,
             secrets,
             log,
-            epochs,
+            epochs: start.epochs,
             dismissals: Dismissals::new(node),
             peers: Arc::clone(&node.replication.peers),
             journal: Arc::clone(&node.replication.journal),
@@ -744,6 +720,43 @@ fn controller_config(
         detection_time: config.gossip.detection_time(),
         discovery: settings.discovery,
         min_nodes_for_writes: settings.min_nodes_for_writes,
+    }
+}
+
+fn start_gossip(
+    config: &ClusterConfig,
+    seal: Seal,
+    info: &NodeInfo,
+    socket: UdpSocket,
+    inbox: &Arc<EventQueue>,
+    node: &NodeParts,
+) -> io::Result<Gossip> {
+    let start = GossipStart {
+        config: config.gossip.clone(),
+        seal,
+        me: info.clone(),
+        seeds: config.join.clone(),
+        random: random_id().0,
+        time: gossip_time(&node.replication.cluster_clock),
+    };
+    Gossip::start(start, socket, reporter(Arc::clone(inbox), node))
+}
+
+/// Passes on what gossip reports. If the task of gossip panics, the node stops.
+fn reporter(inbox: Arc<EventQueue>, node: &NodeParts) -> impl FnMut(GossipReport) + Send + 'static {
+    let guard = node.shutdown.on_panic();
+    let refusals = Arc::clone(&node.refusals);
+    move |report| {
+        // The closure, and so the task, owns it.
+        let _ = &guard;
+        match report {
+            GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event)),
+            GossipReport::DatagramDropped { from, why, .. } => {
+                refusals.reject(IGNORED_GOSSIP, from, &why.to_string(), now());
+            }
+            GossipReport::RejectedBySeed(by) => inbox.put(ControlEvent::Rejected(by)),
+            GossipReport::IdInUse(other) => inbox.put(ControlEvent::IdInUse(other)),
+        }
     }
 }
 
