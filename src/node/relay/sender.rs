@@ -14,7 +14,6 @@ use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::KeyChange;
 use std::convert::Infallible;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -86,11 +85,14 @@ enum Answered {
     },
 }
 
-/// Why a connection is of no use.
-#[derive(Debug)]
+/// Why a connection is of no use, as the rest of a sentence about the server.
+#[derive(Debug, thiserror::Error)]
 enum RemoteError {
-    Client(ClientError),
+    #[error("{}", explain(.0))]
+    Client(#[from] ClientError),
+    #[error("is not a ringcached node, so it cannot be a region")]
     NoCluster,
+    #[error("lacks the meta commands of memcached 1.6.10")]
     TooOld,
 }
 
@@ -312,41 +314,22 @@ fn hello(parts: &SenderParts, target: &RemoteTarget) -> String {
     }
 }
 
-impl From<ClientError> for RemoteError {
-    fn from(why: ClientError) -> Self {
-        Self::Client(why)
-    }
-}
-
 /// The rest of a sentence about the server.
-impl fmt::Display for RemoteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let why = match self {
-            Self::NoCluster => {
-                return f.write_str("is not a ringcached node, so it cannot be a region");
-            }
-            Self::TooOld => return f.write_str("lacks the meta commands of memcached 1.6.10"),
-            Self::Client(why) => why,
-        };
-        match why {
-            ClientError::TimedOut => f.write_str("does not answer"),
-            ClientError::Unreachable { cause, .. } => write!(f, "cannot be reached: {cause}"),
-            ClientError::TlsRequired => f.write_str("accepts only TLS; set `ca`"),
-            ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::Unauthenticated => {
-                f.write_str("requires a login; set `user` and `password`")
-            }
-            ClientError::Refused(reply) => {
-                write!(f, "refuses: {:.200}", reply.line().escape_debug().to_string())
-            }
-            ClientError::InvalidReply(bytes) => {
-                write!(
-                    f,
-                    "does not speak memcached's protocol: {:.60}",
-                    bytes.escape_ascii().to_string()
-                )
-            }
-            why => write!(f, "failed: {why}"),
+fn explain(why: &ClientError) -> String {
+    match why {
+        ClientError::TimedOut => "does not answer".to_owned(),
+        ClientError::Unreachable { cause, .. } => format!("cannot be reached: {cause}"),
+        ClientError::TlsRequired => "accepts only TLS; set `ca`".to_owned(),
+        ClientError::Refused(reply) if reply.kind() == ErrorReplyKind::Unauthenticated => {
+            "requires a login; set `user` and `password`".to_owned()
         }
+        ClientError::Refused(reply) => {
+            format!("refuses: {:.200}", reply.line().escape_debug().to_string())
+        }
+        ClientError::InvalidReply(bytes) => {
+            format!("does not speak memcached's protocol: {:.60}", bytes.escape_ascii().to_string())
+        }
+        why => format!("failed: {why}"),
     }
 }
 

@@ -36,8 +36,6 @@ use ringcached_ring::{Layout, Node, NodeId, Ring, RingError};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_sync::Locked;
 use ringcached_telemetry::{Clock, Log, now};
-use std::error;
-use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -209,60 +207,43 @@ impl Default for ServerConfig {
 pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Why a node did not start. Everything that it had opened is closed again.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The port of a client address is taken.
+    #[error(
+        "port {} of {} is taken: choose another one, or use 0 for any free port",
+        .0.port(),
+        .0.ip()
+    )]
     Taken(SocketAddr),
     /// The node cannot listen at an address.
+    #[error("cannot listen on {0}: {1}")]
     Address(SocketAddr, io::Error),
     /// The node cannot listen at a path.
+    #[error("cannot listen on {0}: {1}")]
     Path(PathBuf, io::Error),
     /// The certificates are invalid.
+    #[error("TLS: {0}")]
     Tls(TlsError),
     /// An address uses TLS, but there are no certificates.
+    #[error("TLS needs a certificate and its key")]
     NoCertificates,
     /// The node does not fit on a ring.
+    #[error(transparent)]
     Ring(RingError),
     /// A thread could not be started.
+    #[error("cannot start a thread: {0}")]
     Thread(io::Error),
     /// The gossip port is taken.
+    #[error("UDP port {} of {}, needed for links to other nodes, is taken", .0.port(), .0.ip())]
     PeerPortTaken(SocketAddr),
     /// The node cannot listen for other nodes at this address.
+    #[error("cannot listen for other nodes on {0}: {1}")]
     PeerAddress(SocketAddr, io::Error),
     /// The warm file cannot be used.
+    #[error("warm file {0}: {1}")]
     WarmFile(PathBuf, io::Error),
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Taken(address) => write!(
-                f,
-                "port {} of {} is taken: choose another one, or use 0 for any free port",
-                address.port(),
-                address.ip()
-            ),
-            Self::Address(address, error) => write!(f, "cannot listen on {address}: {error}"),
-            Self::Path(path, error) => write!(f, "cannot listen on {}: {error}", path.display()),
-            Self::Tls(error) => write!(f, "TLS: {error}"),
-            Self::NoCertificates => f.write_str("TLS needs a certificate and its key"),
-            Self::Ring(error) => error.fmt(f),
-            Self::Thread(error) => write!(f, "cannot start a thread: {error}"),
-            Self::PeerPortTaken(address) => write!(
-                f,
-                "UDP port {} of {}, needed for links to other nodes, is taken",
-                address.port(),
-                address.ip()
-            ),
-            Self::PeerAddress(address, error) => {
-                write!(f, "cannot listen for other nodes on {address}: {error}")
-            }
-            Self::WarmFile(path, error) => write!(f, "warm file {}: {error}", path.display()),
-        }
-    }
-}
-
-impl error::Error for StartError {}
 
 /// Whether a node serves.
 #[derive(Clone, Debug, PartialEq, Eq)]

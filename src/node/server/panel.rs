@@ -76,16 +76,9 @@ pub enum NotReady {
 }
 
 /// The node cannot hand over its slots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this node cannot hand over slots: it is not in a cluster, or has --drain-timeout 0")]
 pub struct NoDrain;
-
-impl fmt::Display for NoDrain {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(
-            "this node cannot hand over slots: it is not in a cluster, or has --drain-timeout 0",
-        )
-    }
-}
 
 impl NodeStatus {
     pub(crate) fn new(

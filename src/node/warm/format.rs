@@ -26,7 +26,6 @@ use ringcached_protocol::item::{
     Version,
 };
 use ringcached_ring::NodeId;
-use std::fmt;
 use std::io;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -88,39 +87,32 @@ pub(super) struct FileHeader {
 
 /// The reason why a file was refused. The store may contain some of its items, and must be
 /// discarded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ReadError {
     /// The file is no warm file, and may still be needed for something else.
+    #[error("it is not a warm file")]
     NotAWarmFile,
+    #[error("it is truncated")]
     Truncated,
+    #[error("it is damaged: wrong checksum")]
     Damaged,
+    #[error("unknown format {0}")]
     Format(u32),
+    #[error(
+        "it belongs to another cluster, or the seed has changed, which comes from the secret \
+         file or, without one, from /etc/machine-id"
+    )]
     OtherCluster,
     /// The node ran alone, and would join a cluster.
+    #[error(
+        "the node ran alone: to bring its items into a cluster, start it first, without \
+         --join, and let the others join it"
+    )]
     RanAlone,
+    #[error("it belongs to a node with a different --node-id")]
     OtherNode,
+    #[error(transparent)]
     Io(io::Error),
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotAWarmFile => f.write_str("it is not a warm file"),
-            Self::Truncated => f.write_str("it is truncated"),
-            Self::Damaged => f.write_str("it is damaged: wrong checksum"),
-            Self::Format(format) => write!(f, "unknown format {format}"),
-            Self::OtherCluster => f.write_str(
-                "it belongs to another cluster, or the seed has changed, which comes from the secret \
-                 file or, without one, from /etc/machine-id",
-            ),
-            Self::RanAlone => f.write_str(
-                "the node ran alone: to bring its items into a cluster, start it first, without \
-                 --join, and let the others join it",
-            ),
-            Self::OtherNode => f.write_str("it belongs to a node with a different --node-id"),
-            Self::Io(why) => why.fmt(f),
-        }
-    }
 }
 
 impl From<io::Error> for ReadError {
