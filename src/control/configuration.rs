@@ -48,10 +48,12 @@ impl NodeConfiguration {
         }
     }
 
+    /// The settings in this node's configuration, as of the last reload.
     pub fn configured_settings(&self) -> ClusterSettings {
         *self.configured.locked()
     }
 
+    /// The settings of the ring, or the configured ones until this node has a ring.
     pub fn settings_in_force(&self) -> ClusterSettings {
         self.overviews.last().settings.unwrap_or_else(|| self.configured_settings())
     }

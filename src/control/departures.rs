@@ -77,7 +77,12 @@ impl Departures {
     }
 
     /// Adds the records of another node, except those of nodes that this one knows to be up.
-    pub fn merge(&mut self, theirs: Vec<Departure>, is_up: impl Fn(NodeId) -> bool, now_ms: u64) {
+    pub(crate) fn merge(
+        &mut self,
+        theirs: Vec<Departure>,
+        is_up: impl Fn(NodeId) -> bool,
+        now_ms: u64,
+    ) {
         for record in theirs {
             if !is_outdated(&record, &is_up, now_ms) {
                 self.insert(record);
@@ -96,6 +101,7 @@ impl Departures {
         self.records.values().filter(|record| record.fate == Fate::Died)
     }
 
+    /// Every record, also those of nodes that are no longer missed.
     #[must_use]
     pub fn all(&self) -> Vec<Departure> {
         self.records.values().cloned().collect()

@@ -128,7 +128,8 @@ impl DrainHandle {
         }
     }
 
-    pub fn end(&self, outcome: DrainOutcome) {
+    /// Sets the outcome of a requested handover, unless it has one already.
+    pub(crate) fn end(&self, outcome: DrainOutcome) {
         self.0.send_if_modified(|state| {
             let ends = matches!(state, DrainState::Requested(_));
             if ends {

@@ -39,7 +39,6 @@ pub use draining::{DrainHandle, DrainOutcome, HandOverScope};
 pub use effects::ControlEffect;
 pub use failover::held_back::FailoverCounters;
 pub use inspection::Inspection;
-pub use messages::{ControlMessage, SyncedBy};
 pub use roster::ClientRoster;
-pub use transmit::{Answers, ControlCall, ControlReply, Transmit};
+pub use transmit::Transmit;
 pub use wiring::ControlParts;

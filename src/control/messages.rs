@@ -13,7 +13,7 @@ use ringcached_wire::{
 use std::sync::Arc;
 
 /// A message from another node about the cluster, for the controller.
-pub enum ControlMessage {
+pub(crate) enum ControlMessage {
     /// A node info. The call is acknowledged when this node has applied it.
     Announce(u32, NodeInfo),
     /// The sender has synced this node, as of the node info that this node had announced.
@@ -26,31 +26,27 @@ pub enum ControlMessage {
     LeaseRequest(LeaseRequest),
     /// The sender wants its read lease back, with this call.
     RevokeReadLease(u32),
+    /// The sender's report of its epochs.
     Epochs(Box<EpochReport>),
     /// Keys for the second copy of the sender's journal.
-    KeepJournal {
-        call: u32,
-        epoch: EpochId,
-        keeper: RunId,
-        keys: Vec<KeyHash>,
-    },
+    KeepJournal { call: u32, epoch: EpochId, keeper: RunId, keys: Vec<KeyHash> },
 }
 
 /// The state of a node that has synced another one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SyncedBy {
+pub(crate) struct SyncedBy {
     /// The ring by which the receiver owns its slots; zero if it knows of none.
-    pub ring: u64,
+    pub(crate) ring: u64,
     /// The sequence number of the sender's own node info.
-    pub own_sequence: u64,
+    pub(crate) own_sequence: u64,
     /// The nodes that the sender considers alive.
-    pub live: Vec<NodeId>,
+    pub(crate) live: Vec<NodeId>,
 }
 
 impl ControlMessage {
     /// Decodes a message about the cluster, and applies the flushes in it. Returns none if it has
     /// refused the message, because the sender is not live.
-    pub fn accept(
+    pub(crate) fn accept(
         router: &Router,
         flushes: &Flushes,
         link: &Arc<Link>,

@@ -29,7 +29,7 @@ enum Outgoing {
 
 /// A message for one link, which gets no answer.
 #[derive(Debug)]
-pub enum ControlReply {
+pub(crate) enum ControlReply {
     /// Accepts the call with this number.
     Accept(u32),
     /// Refuses the call with this number.
@@ -38,12 +38,13 @@ pub enum ControlReply {
     GrantReadLease(u32),
     /// Corrects a coordinator that is behind, with the encoded ring of this node.
     NewerRing(Vec<u8>),
+    /// Tells the coordinator that this node has applied its ring.
     PhaseApplied(RingVersion),
 }
 
 /// A message that its receivers answer.
 #[derive(Debug)]
-pub enum ControlCall {
+pub(crate) enum ControlCall {
     /// The encoded info of this node.
     Announce(Vec<u8>),
     /// An encoded ring. It is large, so all calls of a phase share it.
@@ -52,19 +53,17 @@ pub enum ControlCall {
     Flush(Vec<u8>),
     /// Tests whether a packet with this padding gets through.
     PathProbe(&'static [u8]),
-    LeaseRequest {
-        term_ms: u32,
-        wants_reads: bool,
-    },
+    /// Asks for a lease, which may cover reads too.
+    LeaseRequest { term_ms: u32, wants_reads: bool },
+    /// Asks the holder to give its read lease back.
     RevokeReadLease,
     /// The encoded slots whose digests are wanted.
     CompareDigests(Vec<u8>),
-    KeepJournal {
-        epoch: EpochId,
-        keeper: RunId,
-        hashes: Vec<u8>,
-    },
+    /// The encoded hashes of keys for the second copy of a journal.
+    KeepJournal { epoch: EpochId, keeper: RunId, hashes: Vec<u8> },
+    /// Invalidations that a node which stops could not deliver.
     HandOverOutbox(OutboxEntries),
+    /// The last report on the outbox of a node that stops.
     CloseOutbox(OutboxReport),
 }
 
@@ -94,14 +93,14 @@ pub(crate) enum ControlNotice {
 
 /// The answers to a call. A call that has not been sent yet counts as unanswered.
 #[derive(Clone, Debug)]
-pub struct Answers(Arc<Completion>);
+pub(crate) struct Answers(Arc<Completion>);
 
 impl Transmit {
-    pub fn reply(link: &Arc<Link>, reply: ControlReply) -> Self {
+    pub(crate) fn reply(link: &Arc<Link>, reply: ControlReply) -> Self {
         Self(Outgoing::Reply(Arc::clone(link), reply))
     }
 
-    pub fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
+    pub(crate) fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
         let answers = Answers(Arc::new(Completion::for_all(to.len())));
         (Self(Outgoing::Call { to, call, at, answers: answers.clone() }), answers)
     }
@@ -127,7 +126,7 @@ impl Transmit {
 
     /// Answers a call in place of its only receiver.
     #[cfg(test)]
-    pub fn answer(self, answer: impl FnOnce(NodeId, &ControlCall) -> CallOutcome) {
+    pub(crate) fn answer(self, answer: impl FnOnce(NodeId, &ControlCall) -> CallOutcome) {
         let Outgoing::Call { to, call, answers, .. } = self.0 else { panic!("it is no call") };
         answers.0.answer(0, answer(to[0], &call));
     }
@@ -225,8 +224,7 @@ impl Answers {
     }
 
     /// Whether every receiver has answered, or its call has failed.
-    #[must_use]
-    pub fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         self.0.is_complete()
     }
 
@@ -241,8 +239,7 @@ impl Answers {
     }
 
     /// Takes the outcome of the call to the only receiver, if it has ended.
-    #[must_use]
-    pub fn take(&self) -> Option<CallOutcome> {
+    pub(crate) fn take(&self) -> Option<CallOutcome> {
         self.0.take(0)
     }
 }

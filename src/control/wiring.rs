@@ -38,7 +38,7 @@ pub struct ControlParts {
 }
 
 impl ControlParts {
-    /// Builds them for a node that is `configured` like this.
+    /// Builds the parts of a node that is `configured` like this.
     #[must_use]
     pub fn new(parts: &ReplicationParts, configured: ClusterSettings) -> Self {
         let departures = Arc::default();

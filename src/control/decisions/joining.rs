@@ -137,13 +137,13 @@ impl Joiner {
             || membership.live_incompatible().any(|node| membership.can_execute(node))
     }
 
-    /// See [`Controller::may_wait_for_id`](super::Controller::may_wait_for_id).
+    /// See [`Controller::may_wait_for_id`](crate::Controller::may_wait_for_id).
     pub(crate) fn may_wait_for_id(&self, known: &Knowledge, now: Timestamp) -> bool {
         let is_outside = !known.own().has_served() && known.membership().live_others().is_empty();
         is_outside && self.seeds_met(known) == SeedsMet::Few && now < self.started + self.grace
     }
 
-    /// See [`Controller::awaits_seeds`](super::Controller::awaits_seeds).
+    /// See [`Controller::awaits_seeds`](crate::Controller::awaits_seeds).
     pub(crate) fn awaits_seeds(&self, known: &Knowledge, now: Timestamp) -> bool {
         if known.info().state != NodeState::Joining || known.rings().is_some() {
             return false;

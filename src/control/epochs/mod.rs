@@ -1,9 +1,9 @@
 //! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
 //! carries their reports and doubts to where they belong. `docs/epochs.md` has the rules.
 
-pub(crate) mod attendance;
-pub(crate) mod journaling;
-pub(crate) mod minority;
+mod attendance;
+mod journaling;
+mod minority;
 
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;

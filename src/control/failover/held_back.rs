@@ -95,7 +95,7 @@ pub struct FailoverCounters {
 
 impl FailoverCounters {
     /// Counts a failover whose slots had to wait for this long.
-    pub fn count(&self, waited: Duration) {
+    fn count(&self, waited: Duration) {
         self.failovers.fetch_add(1, Ordering::Relaxed);
         self.last_wait_us.store(waited.as_micros() as u64, Ordering::Relaxed);
     }

@@ -1,5 +1,5 @@
 //! The other nodes, as gossip and their own announces describe them. What a change among them means
-//! for this node is up to the [`Reconciler`](super::reconciler::Reconciler).
+//! for this node is up to the [`Reconciler`](crate::reconciler::Reconciler).
 
 use ringcached_calls::InfoVersion;
 use ringcached_cluster::{

@@ -1,7 +1,7 @@
 //! What this node knows of itself, the members and the ring, and what follows from the three
 //! together.
 //!
-//! Every part of the controller reads it, but only the [`Reconciler`](super::reconciler::Reconciler)
+//! Every part of the controller reads it, but only the [`Reconciler`](crate::reconciler::Reconciler)
 //! can change it. Nothing in here acts on what it knows.
 
 pub(crate) mod lifecycle;

@@ -4,12 +4,12 @@
 //! a new ring. This file fixes the order of the consequences of each. Its callers decide when a
 //! change is due.
 
-pub(crate) mod fallback;
+mod fallback;
 pub(crate) mod owned_slots;
 pub(crate) mod purging;
-pub(crate) mod rediscovery;
+mod rediscovery;
 pub(crate) mod status;
-pub(crate) mod view_publisher;
+mod view_publisher;
 
 use crate::configuration::NodeConfiguration;
 use crate::controller::ControllerConfig;

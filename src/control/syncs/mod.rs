@@ -1,6 +1,6 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
-pub(crate) mod digests;
+mod digests;
 pub(crate) mod slot_sync;
 
 use crate::effects::EffectQueue;

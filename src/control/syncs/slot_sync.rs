@@ -165,7 +165,7 @@ impl SlotSync {
             if self.store.stats().items > 0 {
                 self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
             } else {
-                // An empty node has nothing to compare, but may have tombstones .
+                // An empty node has nothing to compare, but may have tombstones.
                 self.repairs.transfers.request(to, SyncScope::all_of(marks.slots));
             }
         }

@@ -13,6 +13,7 @@
 //! | hedged reads | `hedge` |
 //! | values that there was no room for | `postponed` |
 //! | items that only the old fleet has | `read_through` |
+//! | flushes on all nodes | `flush` |
 //! | results, and the mirrors that they fill | `answer` |
 
 mod answer;

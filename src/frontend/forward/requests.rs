@@ -178,7 +178,7 @@ impl DeferredRequests {
         }
     }
 
-    /// It only holds until the batch that has deferred the requests ends.
+    /// The owners of a key. They only hold until the batch that has deferred the requests ends.
     pub(super) fn placed(&self, key: KeyRequests) -> Option<PlacedKey> {
         self.entries[key.first].placed
     }

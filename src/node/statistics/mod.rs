@@ -1,5 +1,7 @@
-//! The `stats` commands, with memcached's names in memcached's order. A feature that this node
-//! lacks is reported as memcached reports it when unused.
+//! Reports on a node: the `stats` commands, the metrics, and the reports for operators.
+//!
+//! `stats` uses memcached's names in memcached's order. A feature that this node lacks is reported as
+//! memcached reports it when unused.
 
 pub(crate) mod classes;
 pub(crate) mod cluster;

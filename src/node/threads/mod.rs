@@ -2,10 +2,10 @@
 
 pub(crate) mod control;
 pub(crate) mod crawler;
-pub(crate) mod lane;
+mod lane;
 pub(crate) mod link_log;
-pub(crate) mod priority;
-pub(crate) mod transfer;
+mod priority;
+mod transfer;
 pub(crate) mod worker;
 
 use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};

@@ -9,9 +9,9 @@
 //! The running process holds the lock on the file's draft all the time. So no other process can
 //! start between its last reply and the end of its file.
 
-pub(crate) mod draft;
+mod draft;
 pub(crate) mod format;
-pub(crate) mod read;
+mod read;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;

@@ -12,7 +12,8 @@ pub struct StatsWriter<'a> {
 }
 
 impl<'a> StatsWriter<'a> {
-    pub fn lines(out: &'a mut Vec<u8>) -> Self {
+    /// Writes each value as a `STAT` line.
+    pub(crate) fn lines(out: &'a mut Vec<u8>) -> Self {
         Self { out, to: None }
     }
 
@@ -21,6 +22,7 @@ impl<'a> StatsWriter<'a> {
         Self { out, to: Some(to) }
     }
 
+    /// Writes one value under its name.
     pub fn stat(&mut self, name: impl Display, value: impl Display) {
         match self.to {
             // Writing to memory does not fail.

@@ -5,9 +5,9 @@ mod alone;
 mod dismissals;
 mod events;
 mod lanes;
-pub(crate) mod log_lines;
+mod log_lines;
 mod ring_builder;
-pub(crate) mod seeds;
+mod seeds;
 
 use crate::server::cluster_config::ClusterConfig;
 use crate::settings::{BUILD, Settings, random_id};
