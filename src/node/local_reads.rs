@@ -60,11 +60,11 @@ impl LocalReads {
         });
         // The processor may not load the item after the checks that follow.
         fence(Ordering::Acquire);
-        if !Arc::ptr_eq(&view, &self.view.load()) || !is_primary( self.clock.now())
-            || found == Some(None)
-            // A miss becomes a request for the right to recache, which counts it.
-            || recache_s.is_some() && found.is_none()
-        {
+        let is_still_primary =
+            Arc::ptr_eq(&view, &self.view.load()) && is_primary(self.clock.now());
+        // A miss becomes a request for the right to recache, which counts it.
+        let may_recache = found == Some(None) || recache_s.is_some() && found.is_none();
+        if !is_still_primary || may_recache {
             return ControlFlow::Continue(());
         }
         let found = found.flatten();

@@ -21,13 +21,13 @@ pub(crate) fn run() {
     for (suffix, namespaces) in [("", 0), ("_ns", PREFIXES)] {
         let case = |name| format!("{name}{suffix}");
         let node = || single_node(namespaces);
-        requests(&case("get1"), node(), 1, get);
-        requests(&case("get16"), node(), 16, get);
-        requests(&case("mg16"), node(), 16, |key| [b"mg ", key, b" v\r\n"].concat());
-        requests(&case("set16"), node(), 16, set);
-        requests(&case("get100"), node(), BATCH, |keys| [b"get", keys, b"\r\n"].concat());
-        requests_when_full(&case("evict16"), node(), write_new_key);
-        requests_when_full(&case("churn16"), node(), use_skewed_key);
+        requests(&case("get1"), &node(), 1, get);
+        requests(&case("get16"), &node(), 16, get);
+        requests(&case("mg16"), &node(), 16, |key| [b"mg ", key, b" v\r\n"].concat());
+        requests(&case("set16"), &node(), 16, set);
+        requests(&case("get100"), &node(), BATCH, |keys| [b"get", keys, b"\r\n"].concat());
+        requests_when_full(&case("evict16"), &node(), write_new_key);
+        requests_when_full(&case("churn16"), &node(), use_skewed_key);
     }
 }
 
@@ -37,7 +37,7 @@ const ITEMS: usize = 1000;
 
 /// Answers requests in batches of `depth` and discards the answers. A depth of [`BATCH`] means multigets.
 /// All requests are written beforehand.
-fn requests(case: &str, node: NodeParts, depth: usize, write: fn(&[u8]) -> Vec<u8>) {
+fn requests(case: &str, node: &NodeParts, depth: usize, write: fn(&[u8]) -> Vec<u8>) {
     // The search for hot keys samples the first requests of a second more often than the rest.
     const WARM_UP: usize = 16_000;
     const REQUESTS: usize = 8000;
@@ -65,7 +65,7 @@ fn requests(case: &str, node: NodeParts, depth: usize, write: fn(&[u8]) -> Vec<u
 }
 
 /// Answers requests in batches of 16, after enough others to fill the memory more than once.
-fn requests_when_full(case: &str, node: NodeParts, write: fn(&mut SplitMix64) -> Vec<u8>) {
+fn requests_when_full(case: &str, node: &NodeParts, write: fn(&mut SplitMix64) -> Vec<u8>) {
     const DEPTH: usize = 16;
     const WARM_UP: usize = 150_000;
     const REQUESTS: usize = 32_000;

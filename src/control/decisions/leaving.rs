@@ -84,9 +84,8 @@ impl Leaver {
     /// Lets a node that has withdrawn stop at once. The others serve without it, so it has nothing to
     /// hand over.
     pub(crate) fn advance_while_out(&self) {
-        let drain = &self.drain;
-        if drain.requested_scope() == Some(HandOverScope::Stop) {
-            drain.end(DrainOutcome::Covered);
+        if self.drain.requested_scope() == Some(HandOverScope::Stop) {
+            self.drain.end(DrainOutcome::Covered);
         }
     }
 

@@ -61,7 +61,6 @@ impl RiskAssessor {
     /// Assesses the stop of this node.
     #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
-        let id = self.me;
         let mut reader = self.view.reader();
         let view = reader.view();
         let items = self.store.stats().items;
@@ -83,6 +82,6 @@ impl RiskAssessor {
                 && !stale.get(&node).is_some_and(|slots| slots.contains(slot))
         };
         let owners_change = overview.phase.is_some_and(|phase| phase != RingPhase::Settled);
-        StopRisk { impact: StopImpact::of(view, id, has_all), items, owners_change }
+        StopRisk { impact: StopImpact::of(view, self.me, has_all), items, owners_change }
     }
 }

@@ -179,11 +179,8 @@ impl EpochRecorder {
         let is_gone = |node| !gets_writes(node, view, known);
         self.attendance.dismiss(is_gone, &self.parts.view.load(), known, self.parts.clock.now());
         if known.lifecycle().executes() {
-            self.parts.journal.slots().add_all(&self.attendance.slots_of_absent(
-                view,
-                &self.epochs,
-                known,
-            ));
+            let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
+            self.parts.journal.slots().add_all(&of_absent);
         }
         self.has_changed = true;
     }

@@ -78,9 +78,6 @@ impl PrimaryLeases {
     ) -> Self {
         let term = term.min(TERM_MAX);
         authority.leases().set_term(term);
-        let granted = BTreeMap::new();
-        let requested = BTreeMap::new();
-        let blocked = BTreeMap::new();
         Self {
             authority: Arc::clone(authority),
             mirrors: Arc::clone(mirrors),
@@ -88,9 +85,9 @@ impl PrimaryLeases {
             read_from,
             term,
             wants_reads: false,
-            granted,
-            requested,
-            blocked,
+            granted: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            blocked: BTreeMap::new(),
         }
     }
 

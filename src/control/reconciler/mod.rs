@@ -19,12 +19,12 @@ use crate::failover::Takeover;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{LifecycleEffect, LifecycleInput};
 use crate::messages::SyncedBy;
-use crate::reconciler::rediscovery::Rediscovery;
 use crate::syncs::{PeerSyncs, SyncInput};
 use crate::transmit::ControlCall;
 use crate::wiring::{self, ControlParts};
 use fallback::Fallback;
 use purging::Purging;
+use rediscovery::Rediscovery;
 use ringcached_calls::{InfoVersion, Peers};
 use ringcached_cluster::epochs::{EpochReport, Epochs};
 use ringcached_cluster::{
@@ -282,7 +282,7 @@ impl Reconciler {
 
     /// Continues a step-down, a join or a shutdown once the work that was begun has ended.
     pub(crate) fn check_begun_work(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
-        match self.begun_work.take_if(|work| work.is_over()) {
+        match self.begun_work.take_if(Barrier::is_over) {
             Some(_) => self.transition(LifecycleInput::WorkEnded, out),
             None => Ok(()),
         }
@@ -639,11 +639,9 @@ impl Reconciler {
             self.view.update_write_quorum(quorum, &self.known, out);
         }
         if self.purging.take_shown_items() {
-            self.known
-                .membership()
-                .live_others()
-                .into_iter()
-                .for_each(|node| self.syncs.refill(node));
+            for node in self.known.membership().live_others() {
+                self.syncs.refill(node);
+            }
         }
     }
 }

@@ -112,9 +112,7 @@ impl Purging {
         let mut gained = kept.without(&self.kept);
         if view.is_returning(me) && !self.view.load().is_returning(me) {
             // From now on, it passes on whatever it has.
-            gained = (0..self.store.replica().slots())
-                .filter(|&slot| !self.kept.contains(slot))
-                .collect();
+            gained = self.other_slots();
         }
         if view.has_new_primaries() && self.view.load().has_new_primaries() {
             // The owners may have finished the ring change, and stopped sending their writes here.
@@ -145,13 +143,14 @@ impl Purging {
             self.report_drops(out);
         }
         if mem::take(&mut self.may_have_strays) {
-            self.retire_given_up(
-                &(0..self.store.replica().slots())
-                    .filter(|&slot| !self.kept.contains(slot))
-                    .collect(),
-            );
+            self.retire_given_up(&self.other_slots());
             self.returned = SlotSet::default();
         }
+    }
+
+    /// The slots that this node does not keep.
+    fn other_slots(&self) -> SlotSet {
+        (0..self.store.replica().slots()).filter(|&slot| !self.kept.contains(slot)).collect()
     }
 
     fn report_drops(&mut self, out: &mut EffectQueue) {

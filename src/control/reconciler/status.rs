@@ -120,7 +120,7 @@ impl StatusBoard {
             _ if !member.is_live() => {}
             // To a node that has just started, the old members are new too.
             (MemberChangeKind::Found, _) if known.own().has_served() => {
-                departures.record_found(node)
+                departures.record_found(node);
             }
             (MemberChangeKind::Found | MemberChangeKind::Returned, _) => {
                 departures.record_returned(node);

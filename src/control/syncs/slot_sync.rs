@@ -156,9 +156,8 @@ impl SlotSync {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        let router = &self.router;
         for to in self.repairs.stale.due(now) {
-            if !self.peers.is_linked(to) || !router.is_live(to) || !takes_values(to) {
+            if !self.peers.is_linked(to) || !self.router.is_live(to) || !takes_values(to) {
                 continue;
             }
             let marks = self.repairs.stale.begin_sync(to);
@@ -230,10 +229,9 @@ impl SlotSync {
 
     /// Tells nodes that they are synced. Do not call it while this node may lack data itself.
     pub(crate) fn notify_synced(&mut self, now: Timestamp, out: &mut EffectQueue) {
-        let router = &self.router;
         let floor = self.store.flushes().flush_floor(now);
         self.to_notify.retain(|&node, &mut (announced, ring)| {
-            let is_reachable = self.peers.is_linked(node) && router.is_live(node);
+            let is_reachable = self.peers.is_linked(node) && self.router.is_live(node);
             let is_due = is_reachable && self.repairs.stale.is_synced(node);
             if is_due {
                 // If it is lost, the node announces again that it joins.

@@ -32,9 +32,8 @@ pub(crate) use dispatcher::Holdup;
 pub(crate) use read_through::depends_on_old_item;
 pub(crate) use requests::DeferredRequests;
 
-use crate::forward::dispatcher::Round;
 use call::Attempt;
-use dispatcher::{Calls, Dispatcher};
+use dispatcher::{Calls, Dispatcher, Round};
 use requests::State;
 use ringcached_calls::CallSet;
 use ringcached_connections::Reserved;

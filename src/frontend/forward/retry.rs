@@ -2,10 +2,9 @@
 //! answered. Nothing here looks at the deadline: when it comes, these futures are dropped.
 
 use super::call::{Attempt, Attempts};
-use super::dispatcher::Dispatcher;
+use super::dispatcher::{Dispatcher, Round};
 use super::hedge::HedgedRead;
 use super::requests::{KeyRequests, State};
-use crate::forward::dispatcher::Round;
 use ringcached_protocol::item::Failure;
 use std::future::poll_fn;
 use std::task::{Poll, Waker};

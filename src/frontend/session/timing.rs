@@ -42,13 +42,13 @@ impl<'a> BatchTimer<'a> {
     pub(super) fn finish(self, protocol: Protocol, input: &[u8]) {
         let requests = take_requests(self.client);
         let elapsed = self.began.elapsed();
-        let client = self.client;
-        client.front().stats.latencies[self.client.worker().number()].record(
+        let stats = &self.client.front().stats;
+        stats.latencies[self.client.worker().number()].record(
             RequestPath::Local,
             requests,
             elapsed,
         );
-        if client.front().stats.slow_log.is_slow(self.queued + elapsed) {
+        if stats.slow_log.is_slow(self.queued + elapsed) {
             self.log(elapsed, requests, protocol, input);
         }
     }
@@ -99,23 +99,22 @@ impl LocalPart {
     /// The start of an entry for the slow log, if the batch belongs there.
     fn entry(self, client: ClientContext<'_>, waited: Duration) -> Option<SlowRequest> {
         let total = self.queued + self.lock_wait + self.executed + waited;
-        if !client.front().stats.slow_log.is_slow(total) {
+        let slow_log = &client.front().stats.slow_log;
+        if !slow_log.is_slow(total) {
             return None;
         }
         let time_ms = client.worker().clock().wall_ms();
-        client.front().stats.slow_log.has_room(client.worker().number(), time_ms, total).then(
-            || SlowRequest {
-                time_ms,
-                client: client
-                    .address()
-                    .map_or_else(|| "unix".to_owned(), |address| address.to_string()),
-                total_s: total.as_secs_f64(),
-                queue_s: self.queued.as_secs_f64(),
-                lock_s: self.lock_wait.as_secs_f64(),
-                execute_s: self.executed.as_secs_f64(),
-                ..SlowRequest::default()
-            },
-        )
+        slow_log.has_room(client.worker().number(), time_ms, total).then(|| SlowRequest {
+            time_ms,
+            client: client
+                .address()
+                .map_or_else(|| "unix".to_owned(), |address| address.to_string()),
+            total_s: total.as_secs_f64(),
+            queue_s: self.queued.as_secs_f64(),
+            lock_s: self.lock_wait.as_secs_f64(),
+            execute_s: self.executed.as_secs_f64(),
+            ..SlowRequest::default()
+        })
     }
 }
 
@@ -196,15 +195,12 @@ impl EndedWait {
     #[inline]
     pub(super) fn record(self, client: ClientContext<'_>) {
         let requests = self.requests.and(take_requests(client));
-        let latencies = &client.front().stats.latencies[client.worker().number()];
-        latencies.record(RequestPath::Remote, requests, self.waited);
+        let stats = &client.front().stats;
+        let thread = client.worker().number();
+        stats.latencies[thread].record(RequestPath::Remote, requests, self.waited);
         if let Some(slow) = self.slow {
             let batch = requests.total().max(slow.batch);
-            client
-                .front()
-                .stats
-                .slow_log
-                .add(client.worker().number(), SlowRequest { batch, ..slow });
+            stats.slow_log.add(thread, SlowRequest { batch, ..slow });
         }
     }
 }

@@ -45,8 +45,8 @@ impl Forecaster {
         let parts = &node.replication;
         let now = parts.clock.now();
         let real = RealCache {
-            store: Arc::clone(&node.replication.store),
-            namespaces: Arc::clone(&node.replication.namespaces),
+            store: Arc::clone(&parts.store),
+            namespaces: Arc::clone(&parts.namespaces),
             configuration: Arc::clone(&node.control.configuration),
             evicts: node.settings.evict,
         };

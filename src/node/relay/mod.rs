@@ -4,7 +4,6 @@
 pub(crate) mod reporter;
 mod sender;
 
-use crate::relay::sender::SenderParts;
 use crate::shutdown::Shutdown;
 use crate::wiring::NodeParts;
 use reporter::OutboxReporter;
@@ -12,6 +11,7 @@ use ringcached_remotes::{Remotes, RemotesConfig};
 use ringcached_replication::ClusterClock;
 use ringcached_store::Store;
 use ringcached_sync::Locked;
+use sender::SenderParts;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -30,16 +30,17 @@ impl OutboxReporter {
     /// Creates the reporter of a node.
     #[must_use]
     pub fn new(node: &NodeParts) -> Self {
+        let parts = &node.replication;
         Self {
-            me: node.replication.me,
-            view: node.replication.view.clone(),
-            authority: Arc::clone(&node.replication.authority),
-            overviews: Arc::clone(&node.replication.overviews),
-            peers: Arc::clone(&node.replication.peers),
-            remotes: Arc::clone(&node.replication.remotes),
-            flushes: Arc::clone(&node.replication.flushes),
-            clock: Arc::clone(&node.replication.clock),
-            cluster_clock: node.replication.cluster_clock.clone(),
+            me: parts.me,
+            view: parts.view.clone(),
+            authority: Arc::clone(&parts.authority),
+            overviews: Arc::clone(&parts.overviews),
+            peers: Arc::clone(&parts.peers),
+            remotes: Arc::clone(&parts.remotes),
+            flushes: Arc::clone(&parts.flushes),
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
             is_joinable: node.is_joinable,
         }
     }

@@ -41,6 +41,30 @@ const BATCH_KEYS_MAX: usize = 256;
 /// Enough to keep sending through the round trip to another continent.
 const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
+/// What a sender reads, and where it reports what it has dropped.
+#[derive(Clone)]
+pub(super) struct SenderParts {
+    me: NodeId,
+    remotes: Arc<Remotes>,
+    overviews: Arc<OverviewCell>,
+    repairs: Arc<Repairs>,
+    clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
+}
+
+impl SenderParts {
+    pub(super) fn new(parts: &ReplicationParts) -> Self {
+        Self {
+            me: parts.me,
+            remotes: Arc::clone(&parts.remotes),
+            overviews: Arc::clone(&parts.overviews),
+            repairs: Arc::clone(&parts.repairs),
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
+        }
+    }
+}
+
 /// Runs until it is dropped.
 pub(super) async fn deliver(parts: SenderParts, target: RemoteTarget) {
     let mut pause = RETRY_PAUSE_MIN;
@@ -330,29 +354,5 @@ fn explain(why: &ClientError) -> String {
             format!("does not speak memcached's protocol: {:.60}", bytes.escape_ascii().to_string())
         }
         why => format!("failed: {why}"),
-    }
-}
-
-/// What a sender reads, and where it reports what it has dropped.
-#[derive(Clone)]
-pub(super) struct SenderParts {
-    me: NodeId,
-    remotes: Arc<Remotes>,
-    overviews: Arc<OverviewCell>,
-    repairs: Arc<Repairs>,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
-}
-
-impl SenderParts {
-    pub(super) fn new(parts: &ReplicationParts) -> Self {
-        Self {
-            me: parts.me,
-            remotes: Arc::clone(&parts.remotes),
-            overviews: Arc::clone(&parts.overviews),
-            repairs: Arc::clone(&parts.repairs),
-            clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
-        }
     }
 }

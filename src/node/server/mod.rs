@@ -9,8 +9,6 @@ pub(crate) mod panel;
 
 use crate::local_reads::LocalReads;
 use crate::relay::Relay;
-use crate::server::cluster_config::ClusterConfig;
-use crate::server::connection_log::ConnectionLog;
 use crate::settings::{Settings, random_id};
 use crate::shutdown::Shutdown;
 use crate::statistics::connections::ConnectionLines;
@@ -21,6 +19,8 @@ use crate::warm::write::WarmContents;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
 use crate::wiring::{BUFFERS_BYTES_MIN, NodeHost, NodeParts};
 use bind::BoundListeners;
+use cluster_config::ClusterConfig;
+use connection_log::ConnectionLog;
 use panel::NodeStatus;
 use ringcached_access::KeyPrefixes;
 use ringcached_cluster::ClusterView;
@@ -272,7 +272,7 @@ pub struct Running {
     crawler: CrawlerThread,
     relay: RelayGuard,
     control: Option<ControlThread>,
-    node: Arc<NodeParts>,
+    parts: Arc<NodeParts>,
     epochs: SavedEpochs,
     warm: Option<WarmRestart>,
 }
@@ -308,16 +308,16 @@ impl Running {
             ..config.settings
         };
         let view = SharedView::new(ClusterView::settled(&ring));
-        let node =
+        let parts =
             Arc::new(NodeParts::new(config.node.id, settings, store, view, Clock::system(), &host));
-        let log = ConnectionLog::new(&node.replication.telemetry.watch, clients.connections_max);
+        let log = ConnectionLog::new(&parts.replication.telemetry.watch, clients.connections_max);
         server.registry.on_event(move |event| log.report(event));
-        let crawler = CrawlerThread::start(&node).map_err(StartError::Thread)?;
+        let crawler = CrawlerThread::start(&parts).map_err(StartError::Thread)?;
         let epochs = Arc::new(Mutex::new(epochs));
         if let Some(saved) = outbox {
-            node.replication.remotes.restore(saved);
+            parts.replication.remotes.restore(saved);
         }
-        let relay = RelayGuard(Arc::new(Relay::new(&node)));
+        let relay = RelayGuard(Arc::new(Relay::new(&parts)));
         relay.0.configure(&config.remotes).map_err(StartError::Thread)?;
         let (mut control, lanes) = match config.cluster.zip(peers) {
             None => (None, Vec::new()),
@@ -325,13 +325,13 @@ impl Running {
                 let listen = cluster.listen;
                 let client = bound.announced(cluster.host);
                 let control =
-                    ControlThread::open(cluster, config.node, client, socket, &epochs, &node);
+                    ControlThread::open(cluster, config.node, client, socket, &epochs, &parts);
                 let (control, lanes) =
                     control.map_err(|error| StartError::PeerAddress(listen, error))?;
                 (Some(control), lanes)
             }
         };
-        let sessions = Arc::clone(&node);
+        let for_workers = Arc::clone(&parts);
         let lanes = Arc::new(Mutex::new(lanes.into_iter().map(Some).collect::<Vec<_>>()));
         let start_lock = Arc::clone(&lanes);
         // This lock keeps the workers from starting until the warm file is discarded. Every step
@@ -340,20 +340,20 @@ impl Running {
         let new_factory = move |worker| {
             let mut lanes = lanes.locked();
             let lane = lanes.get_mut(worker).and_then(Option::take);
-            SessionFactory::new(&sessions, worker, lane)
+            SessionFactory::new(&for_workers, worker, lane)
         };
         let clients = Clients::start(&clients, &server, listeners, new_factory);
         let clients = clients.map_err(StartError::Thread)?;
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { bound, server, tls, clients, crawler, relay, control, node, epochs, warm })
+        Ok(Self { bound, server, tls, clients, crawler, relay, control, parts, epochs, warm })
     }
 
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.node.replication.me
+        self.parts.replication.me
     }
 
     /// The name by which other nodes know this one. None if it cannot be part of a cluster.
@@ -382,7 +382,7 @@ impl Running {
     /// The number of slots of the ring.
     #[must_use]
     pub fn slots(&self) -> u32 {
-        self.node.settings.layout.slots()
+        self.parts.settings.layout.slots()
     }
 
     /// The gossip address, if the node belongs to a cluster.
@@ -400,7 +400,7 @@ impl Running {
     /// The number of nodes that own slots, and how many of them serve, as this node knows it.
     #[must_use]
     pub fn members(&self) -> (usize, usize) {
-        let mut reader = self.node.replication.view.reader();
+        let mut reader = self.parts.replication.view.reader();
         let view = reader.view();
         let owning = view.roster().on_read_ring();
         (owning.clone().count(), owning.filter(|&node| view.roster().executes(node)).count())
@@ -409,7 +409,7 @@ impl Running {
     /// Waits until the node serves or is stopped, but no longer than `timeout`.
     #[must_use]
     pub fn wait_until_serving(&self, timeout: Duration) -> Serving {
-        if !self.node.is_joinable {
+        if !self.parts.is_joinable {
             return Serving::Yes;
         }
         let until = Instant::now() + timeout;
@@ -417,7 +417,7 @@ impl Running {
             let left = until.saturating_duration_since(Instant::now());
             // A stop wakes only the workers, so this loop has to check for it.
             let overview =
-                self.node.replication.overviews.wait_until_serving(left.min(STOP_CHECK_INTERVAL));
+                self.parts.replication.overviews.wait_until_serving(left.min(STOP_CHECK_INTERVAL));
             if overview.is_serving() {
                 return Serving::Yes;
             }
@@ -436,26 +436,26 @@ impl Running {
     /// The number of items in this node's memory.
     #[must_use]
     pub fn items(&self) -> u64 {
-        self.node.replication.store.stats().items
+        self.parts.replication.store.stats().items
     }
 
     /// The number of other nodes with an open link.
     #[must_use]
     pub fn links(&self) -> usize {
-        self.node.replication.peers.all().iter().filter(|peer| peer.is_linked()).count()
+        self.parts.replication.peers.all().iter().filter(|peer| peer.is_linked()).count()
     }
 
     /// A handle that makes the node leave its cluster for good. None without a cluster.
     #[must_use]
     pub fn draining(&self) -> Option<DrainHandle> {
-        self.node.is_joinable.then(|| self.node.control.drain.clone())
+        self.parts.is_joinable.then(|| self.parts.control.drain.clone())
     }
 
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
         let grace = self.control.as_ref().map(ControlThread::grace).unwrap_or_default();
-        NodeStatus::new(&self.node, self.stopper(), draining, grace)
+        NodeStatus::new(&self.parts, self.stopper(), draining, grace)
     }
 
     /// The part of the node that talks to its remotes.
@@ -467,7 +467,7 @@ impl Running {
     /// Reads items of this node without a connection.
     #[must_use]
     pub fn local_reads(&self) -> LocalReads {
-        LocalReads::new(&self.node.replication)
+        LocalReads::new(&self.parts.replication)
     }
 
     /// A handle that stops the node from any thread.
@@ -488,22 +488,22 @@ impl Running {
     /// If a worker failed.
     pub fn wait(self) -> io::Result<()> {
         self.clients.wait_for_connections();
-        let warm_stop = WarmStop::of(&self.node.replication);
+        let replication = &self.parts.replication;
+        let warm_stop = WarmStop::of(replication);
         // The node leaves the cluster while the workers' lanes still answer other nodes.
         drop(self.control);
         drop(self.relay);
         let mut ended = self.clients.wait();
         drop(self.crawler);
-        if self.node.shutdown.has_panicked() {
+        if self.parts.shutdown.has_panicked() {
             ended = ended.and(Err(io::Error::other("a thread panicked")));
         }
         // After a worker has failed, its memory is not worth a warm file.
         if let (Some(warm), Ok(())) = (self.warm, &ended) {
-            let outbox =
-                self.node.replication.remotes.save(self.node.replication.cluster_clock.now());
+            let outbox = replication.remotes.save(replication.cluster_clock.now());
             let epochs = self.epochs.locked().take();
             let contents = WarmContents {
-                store: &self.node.replication.store,
+                store: &replication.store,
                 outbox: outbox.as_ref(),
                 epochs: epochs.as_ref(),
             };
@@ -559,7 +559,7 @@ fn clients_config(config: &ServerConfig) -> ClientsConfig {
     let settings = &config.settings;
     // Half of the buffers must hold the largest item, so that one can be sent while another is
     // stored.
-    let bytes_min = (BUFFERS_BYTES_MIN).max(4 * settings.item_bytes_max as u64);
+    let bytes_min = BUFFERS_BYTES_MIN.max(4 * settings.item_bytes_max as u64);
     let default_bytes = (settings.memory_bytes / BUFFERS_SHARE).max(bytes_min) as usize;
     ClientsConfig {
         workers: settings.threads.max(1),
@@ -657,7 +657,7 @@ mod tests {
             }
         };
         wait_until(&|| panel.not_ready().is_empty());
-        let parts = &node.node.replication;
+        let parts = &node.parts.replication;
         let long_ago = ringcached_protocol::item::Timestamp::from_unix_ms(1);
         let threads = [
             (0, "worker-0"),
@@ -678,7 +678,7 @@ mod tests {
     #[test]
     fn a_node_without_one_of_its_parts_stops_with_an_error() {
         let node = Running::start(ServerConfig::default()).unwrap();
-        let guard = node.node.shutdown.on_panic();
+        let guard = node.parts.shutdown.on_panic();
         thread::spawn(|| {
             let _guard = guard;
             panic!("as a bug would");

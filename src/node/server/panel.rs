@@ -87,27 +87,28 @@ impl NodeStatus {
         draining: Option<DrainHandle>,
         grace: Duration,
     ) -> Self {
+        let parts = &node.replication;
         Self {
-            me: node.replication.me,
+            me: parts.me,
             is_joinable: node.is_joinable,
-            threads: node.replication.threads,
-            clock: Arc::clone(&node.replication.clock),
-            cluster_clock: node.replication.cluster_clock.clone(),
+            threads: parts.threads,
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
             statistics: Arc::clone(&node.statistics),
-            heartbeats: Arc::clone(&node.replication.telemetry.heartbeats),
-            overviews: Arc::clone(&node.replication.overviews),
-            authority: Arc::clone(&node.replication.authority),
+            heartbeats: Arc::clone(&parts.telemetry.heartbeats),
+            overviews: Arc::clone(&parts.overviews),
+            authority: Arc::clone(&parts.authority),
             drain: node.control.drain.clone(),
             risks: node.control.risks.clone(),
             departures: Arc::clone(&node.control.departures),
-            repairs: Arc::clone(&node.replication.repairs),
+            repairs: Arc::clone(&parts.repairs),
             configuration: Arc::clone(&node.control.configuration),
-            namespaces: Arc::clone(&node.replication.namespaces),
-            store: Arc::clone(&node.replication.store),
-            memory: Arc::clone(&node.replication.memory),
+            namespaces: Arc::clone(&parts.namespaces),
+            store: Arc::clone(&parts.store),
+            memory: Arc::clone(&parts.memory),
             verbosity: Arc::clone(&node.verbosity),
             rates: Arc::clone(&node.rates),
-            stats: Arc::clone(&node.replication.telemetry.stats),
+            stats: Arc::clone(&parts.telemetry.stats),
             stopper,
             draining,
             grace,
@@ -209,7 +210,10 @@ impl NodeStatus {
                 Copies::One => "items",
             };
             let name = namespace.name();
-            Some(format!("namespace {name} has copies={copies}, so its {items} on this node are lost unless you drain it"))
+            Some(format!(
+                "namespace {name} has copies={copies}, so its {items} on this node are lost unless \
+                 you drain it"
+            ))
         });
         losses.collect()
     }

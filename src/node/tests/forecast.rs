@@ -96,7 +96,7 @@ fn a_flush_empties_the_simulation_of_the_keys_that_it_covers() {
 fn primaries_simulate_their_keys_at_a_rate_that_the_entry_node_can_afford() {
     let clock_ms = Arc::new(AtomicU64::new(START_MS));
     let nodes = [[1, 2], [2, 1]].map(|ids| node_of(&ids.map(NodeId), &clock_ms));
-    let mut forecasters = nodes.each_ref().map(|node| Forecaster::new(node));
+    let mut forecasters = nodes.each_ref().map(Forecaster::new);
     let mut batches_in = |rounds: u32, keys: u32| {
         let mut batches = 0;
         for _ in 0..rounds {
@@ -104,11 +104,8 @@ fn primaries_simulate_their_keys_at_a_rate_that_the_entry_node_can_afford() {
             clock_ms.fetch_add(1000, Ordering::Relaxed);
             for (at, node) in nodes.iter().enumerate() {
                 for (_, batch) in forecasters[at].round(node.replication.clock.now()) {
-                    nodes[1 - at]
-                        .replication
-                        .telemetry
-                        .forecast
-                        .receive(node.replication.me, &batch.to_message());
+                    let other = &nodes[1 - at].replication.telemetry.forecast;
+                    other.receive(node.replication.me, &batch.to_message());
                     batches += 1;
                 }
             }
@@ -116,7 +113,7 @@ fn primaries_simulate_their_keys_at_a_rate_that_the_entry_node_can_afford() {
         batches
     };
     assert_eq!(batches_in(1, 3000), 1);
-    let [own, others] = nodes.each_ref().map(|node| sampled_keys(node));
+    let [own, others] = nodes.each_ref().map(sampled_keys);
     assert!(own + others == 3000 && own.abs_diff(others) < 300, "{own} and {others}");
     batches_in(90, 3000);
     assert_eq!(

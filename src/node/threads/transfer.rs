@@ -22,7 +22,7 @@ use tracing::error;
 /// Starts the thread, which ends when its lane does.
 pub(crate) fn start(
     lane: Lane,
-    peers: Arc<LaneLinks>,
+    links: Arc<LaneLinks>,
     node: Arc<NodeParts>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
@@ -30,7 +30,7 @@ pub(crate) fn start(
         let builder =
             Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
         match builder {
-            Ok(runtime) => runtime.block_on(serve(lane, peers, &node)),
+            Ok(runtime) => runtime.block_on(serve(lane, links, &node)),
             Err(why) => error!("slot transfers cannot start: {why}"),
         }
     };

@@ -3,9 +3,9 @@
 
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
-    FileOrigin, HEADER_BYTES, Item, NAMESPACES, OUTBOX, PREFIX_FLOORS, ReadError, forgotten, item,
+    FileOrigin, HEADER_BYTES, Item, NAMESPACES, OUTBOX, PREFIX_FLOORS, ReadError, WARM_CHUNK_BYTES,
+    forgotten, item,
 };
-use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
@@ -238,10 +238,8 @@ impl<'a, R: Read> Reading<'a, R> {
         let copied = ReplicatedItem { expiry, ..copied };
         let key = HashedKey::new(self.wanted.seed, key);
         if copied.expiry.has_passed(now) {
-            self.store
-                .replica()
-                .forgotten()
-                .raise(self.store.replica().slot(key.hash), copied.version);
+            let replica = self.store.replica();
+            replica.forgotten().raise(replica.slot(key.hash), copied.version);
             self.read_in.expired += is_item;
             return;
         }

@@ -364,7 +364,8 @@ fn a_scheduled_flush_survives_a_restart() {
     let late = empty();
     read_again(&bytes, later(5), &soon).unwrap();
     assert_eq!(all(&soon, later(5)).len(), 5);
-    soon.flushes().flush_floor(later(10));
+    // Asking for the floor carries out a flush that is due.
+    let _ = soon.flushes().flush_floor(later(10));
     assert_eq!(all(&soon, later(10)).len(), 0);
     read_again(&bytes, later(20), &late).unwrap();
     assert_eq!(all(&late, later(20)).len(), 0);

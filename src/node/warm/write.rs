@@ -2,9 +2,8 @@
 
 use super::format::{
     ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, NAMESPACES, OUTBOX,
-    PREFIX_FLOORS, append_forgotten,
+    PREFIX_FLOORS, WARM_CHUNK_BYTES, append_forgotten,
 };
-use crate::warm::format::WARM_CHUNK_BYTES;
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_store::{FullWalk, Store, StoredItem};

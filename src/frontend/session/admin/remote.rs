@@ -89,14 +89,13 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
         return Sequel::Continue;
     }
     let keys = KeyPrefixes::of([&*prefix]);
-    let line = client
-        .front()
-        .flushes
-        .report_remote_drop(&keys, "another cluster was flushed or has lost invalidations");
+    let flushes = &client.front().flushes;
+    let reason = "another cluster was flushed or has lost invalidations";
+    let line = flushes.report_remote_drop(&keys, reason);
     if let Some(requester) = client.requester("remote flush") {
         warn!("remote flush by {requester}: {line}");
     }
-    let order = client.front().flushes.for_remote(&keys, client.now());
+    let order = flushes.for_remote(&keys, client.now());
     let from = out.bytes().len();
     answer(false, reply::OK, out);
     if !client.worker().is_clustered() {
@@ -109,15 +108,12 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
 /// Lists the version for imports from each server of a fleet, and as `now` the one that keeps an import
 /// from any other server from undoing later changes.
 fn import_versions(client: ClientContext<'_>, out: &mut Output) {
+    let store = client.worker().store();
     // A node that is alone would otherwise not remember its deletes.
-    client.worker().store().replica().keep_tombstones();
+    store.replica().keep_tombstones();
     let now = client.front().cluster_clock.now();
-    let floor = client
-        .worker()
-        .store()
-        .flushes()
-        .flush_floor(client.now())
-        .max(client.worker().store().flushes().highest_prefix_floor());
+    let floor =
+        store.flushes().flush_floor(client.now()).max(store.flushes().highest_prefix_floor());
     let mut stat =
         |name: &str, version: u64| drop(write!(out.bytes(), "STAT {name} {version}\r\n"));
     stat("now", first_version_after(now).max(floor.successor()).0);

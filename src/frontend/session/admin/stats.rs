@@ -2,8 +2,8 @@
 
 use super::Sequel;
 use super::item_dump::ItemDump;
+use super::stats_writer::StatsWriter;
 use super::tuning::count;
-use crate::session::admin::stats_writer::StatsWriter;
 use crate::session::client::ClientContext;
 use crate::session::permissions::decoded_prefix;
 use ringcached_connections::Output;
@@ -68,7 +68,7 @@ fn key_page(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -
         return b"SERVER_ERROR this node is catching up\r\n";
     }
     let mut report = StatsWriter::lines(out.bytes());
-    let next = client.worker().store().key_page(from, client.now(), |position, key| {
+    let next = worker.store().key_page(from, client.now(), |position, key| {
         if key.bytes().starts_with(&prefix) {
             report.stat(position, UriEncoded(key.bytes()));
         }
@@ -123,12 +123,12 @@ pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out
                 binary::reply::statistic(out.bytes(), header, b"detailed", &text);
                 true
             }
-            action @ Some(b"on" | b"off") => {
-                if action == Some(b"on") {
-                    client.front().stats.prefixes.enable();
-                } else {
-                    client.front().stats.prefixes.disable();
-                }
+            Some(b"on") => {
+                client.front().stats.prefixes.enable();
+                true
+            }
+            Some(b"off") => {
+                client.front().stats.prefixes.disable();
                 true
             }
             _ => false,

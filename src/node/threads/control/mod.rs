@@ -12,9 +12,9 @@ mod seeds;
 use crate::server::cluster_config::ClusterConfig;
 use crate::settings::{BUILD, Settings, random_id};
 use crate::shutdown::Shutdown;
-use crate::threads::control::dismissals::Dismissals;
 use crate::wiring::NodeParts;
 use alone::Standalone;
+use dismissals::Dismissals;
 use events::{ControlEvent, EventQueue};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{
@@ -69,6 +69,13 @@ const TICK_REST: u32 = 8;
 /// How long a stopping node waits for its peers to finish their requests to it. A peer that is merely
 /// short of CPU answers within this time, and one that takes longer is about to be declared down.
 const SHUTDOWN_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a joining node checks how many of its seeds it has met.
+const SEED_CHECK_PERIOD: Duration = Duration::from_millis(50);
+
+/// Logged when a node steps down because it cannot call most of the others.
+const STEPPED_DOWN: &str = "this node stopped serving: it has no links to most serving nodes, \
+    though gossip reaches them. It will rejoin once the links are back";
 
 /// The control thread, which stops when this is dropped.
 #[derive(Debug)]
@@ -192,6 +199,18 @@ impl ControlThread {
     }
 }
 
+impl Drop for ControlThread {
+    /// Announces that this node leaves, and waits for the thread.
+    fn drop(&mut self) {
+        self.stop.notify_one();
+        self.search_tx = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread was already reported.
+            let _ = thread.join();
+        }
+    }
+}
+
 /// The identity of a starting node, and the channels to its workers.
 pub(crate) struct NodeStart {
     pub(crate) node: Node,
@@ -255,25 +274,6 @@ impl NodeStart {
         }
     }
 }
-
-impl Drop for ControlThread {
-    /// Announces that this node leaves, and waits for the thread.
-    fn drop(&mut self) {
-        self.stop.notify_one();
-        self.search_tx = None;
-        if let Some(thread) = self.thread.take() {
-            // A panic of the thread was already reported.
-            let _ = thread.join();
-        }
-    }
-}
-
-/// How often a joining node checks how many of its seeds it has met.
-const SEED_CHECK_PERIOD: Duration = Duration::from_millis(50);
-
-/// Logged when a node steps down because it cannot call most of the others.
-const STEPPED_DOWN: &str = "this node stopped serving: it has no links to most serving nodes, \
-    though gossip reaches them. It will rejoin once the links are back";
 
 /// The event loop of the control thread: gossip, links and the controller.
 pub(crate) struct ControlLoop {
