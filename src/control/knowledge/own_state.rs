@@ -154,8 +154,7 @@ impl OwnState {
         if matches!(info.state, NodeState::Synced | NodeState::Serving) {
             info.serves_since = store.versions().version_time(now).unix_ms();
         }
-        // An earlier announce of this info had a valid length, so this one has too.
-        let bytes = ringcached_wire::encode_info(&info).unwrap_or_default();
+        let bytes = ringcached_wire::encode_info(&info).expect("the configuration was checked");
         let answers = out.call(called.keys().copied().collect(), ControlCall::Announce(bytes), now);
         self.announcement = Some(Announcement { info, answers, called });
     }

@@ -344,6 +344,9 @@ impl ControlLoop {
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
         let info = NodeInfo { is_warm: node.replication.store.stats().items > 0, ..info };
+        if !info.is_short() {
+            return Err(io::Error::other("the name of the node or of its zone is too long"));
+        }
         let log = NodeLog::new(&info);
         let me = NodeGeneration { node: start.node.id, generation };
         let events = Arc::clone(&inbox);
