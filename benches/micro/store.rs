@@ -5,10 +5,8 @@ use ringcached_protocol::item::{
     Expiry, HashedKey, Key, Op, StoreMode, StoreOp as Write, Timestamp,
 };
 use ringcached_ring::KeyHash;
-use ringcached_store::{Store, StoreConfig, WorkerStore};
+use ringcached_store::{Store, StoreConfig};
 use std::hint::black_box;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 const ITEMS: u64 = 1_000_000;
@@ -127,47 +125,5 @@ fn operations(c: &mut Criterion) {
     group.finish();
 }
 
-/// The time that each thread takes for an operation while others do the same. It needs idle cores.
-fn contention(c: &mut Criterion) {
-    let mut group = c.benchmark_group("contention");
-    let store = Arc::new(store(64 << 20));
-    set(&store, 0, &[b'x'; 100]);
-    set(&store, 1, &vec![b'x'; 100_000]);
-    for (name, number) in [("hot key", 0), ("large value", 1)] {
-        let run = |worker, count| {
-            let worker = WorkerStore::new(&store, worker);
-            let mut out = Vec::with_capacity(4096);
-            let began = Instant::now();
-            (0..count).for_each(|_| send(&worker, number, &mut out));
-            began.elapsed()
-        };
-        for threads in [1, 2] {
-            group.bench_function(format!("{name}, threads: {threads}"), |b| {
-                b.iter_custom(|count| {
-                    std::thread::scope(|scope| {
-                        let all: Vec<_> = (0..threads)
-                            .map(|worker| scope.spawn(move || run(worker, count)))
-                            .collect();
-                        all.into_iter().map(|thread| thread.join().unwrap()).sum::<Duration>()
-                            / threads as u32
-                    })
-                });
-            });
-        }
-    }
-    group.finish();
-}
-
-/// Takes a value as a connection does, which does not copy a large one.
-fn send(worker: &WorkerStore, number: u64, out: &mut Vec<u8>) {
-    out.clear();
-    worker.get(HashedKey::new(1, Key::new(&key(number)).unwrap()), NOW, |found| {
-        match found.large_value() {
-            Some(value) => drop(black_box(value)),
-            None => found.append_value(out),
-        }
-    });
-}
-
-criterion_group!(benches, operations, contention);
+criterion_group!(benches, operations);
 criterion_main!(benches);
