@@ -37,6 +37,8 @@ const CANCEL_CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// Clone it to get a [`Client`] for another task, which reads from memory too. The
 /// [front page](crate) has an example.
 ///
+/// Once a second, the node reports to the global recorder of the `metrics` crate.
+///
 /// Dropping it stops the node too, but does not wait until other nodes have its data.
 #[derive(Debug)]
 pub struct LocalNode {
@@ -340,14 +342,20 @@ fn run(
         Err(why) => return drop(started.send(Err(not_started(why)))),
     };
     let (ended_tx, ended) = oneshot::channel();
-    let node = LocalNode::new(&running, ended);
+    let (node, metrics) = match running.report_metrics() {
+        Ok(metrics) => (LocalNode::new(&running, ended), Some(metrics)),
+        Err(why) => (Err(not_started(why)), None),
+    };
     let node = node.and_then(|node| join(&running, timeout, &started).map(|()| node));
     if node.is_err() {
         running.stopper().stop(Stop::Now);
     }
     // If nobody waits for the node any more, it is dropped here, and stops.
     drop(started.send(node));
-    let _ = ended_tx.send(running.wait());
+    let outcome = running.wait();
+    // The last report must be complete before the program can start a node of the same name.
+    drop(metrics);
+    let _ = ended_tx.send(outcome);
 }
 
 /// Waits until the node serves.
@@ -383,6 +391,7 @@ fn join(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use metrics_exporter_prometheus::PrometheusBuilder;
     use ringcached_client::ClientError;
     use std::io::{Read, Write};
     use std::net::TcpStream;
@@ -494,6 +503,45 @@ mod tests {
                 ended = read => ended,
                 ended = change => ended,
             }
+        });
+    }
+
+    /// A process has one recorder, so no other test may install one. Their nodes report to this one too.
+    #[test]
+    fn each_node_reports_to_the_recorder_of_the_program() {
+        run(async {
+            let start = async |name: &'static str, items: usize| {
+                let node = LocalNode::builder().name(name).start().await?;
+                for key in keys().take(items) {
+                    node.set(key, "v", None).await?;
+                }
+                Ok::<_, Box<dyn Error>>(node)
+            };
+            let first = start("first", 3).await?;
+            // The first report finds no recorder.
+            sleep(Duration::from_millis(1200)).await;
+            let recorder = PrometheusBuilder::new().install_recorder()?;
+            let second = start("second", 2).await?;
+            let items_and_writes = |name: &str| {
+                let text = recorder.render();
+                let writes = r#"ringcached_requests_total{command="set",outcome="done","#;
+                ["ringcached_items{", writes].map(|head| {
+                    let series =
+                        format!(r#"{head}cache_cluster="ringcached",cache_node="{name}"}} "#);
+                    text.lines().find_map(|line| line.strip_prefix(&series)?.parse::<u64>().ok())
+                })
+            };
+            while ["first", "second"].map(items_and_writes) != [[Some(3); 2], [Some(2); 2]] {
+                sleep(Duration::from_millis(50)).await;
+            }
+            assert!(!recorder.render().lines().any(|line| line.starts_with("process_")));
+
+            first.stop().await?;
+            assert_eq!(items_and_writes("first"), [Some(0), Some(3)]);
+            start("first", 1).await?.stop().await?;
+            assert_eq!(items_and_writes("first"), [Some(0), Some(4)]);
+            assert_eq!(items_and_writes("second"), [Some(2); 2]);
+            Ok(second.stop().await?)
         });
     }
 

@@ -14,6 +14,7 @@ use crate::shutdown::Shutdown;
 use crate::statistics::connections::ConnectionLines;
 use crate::threads::control::{ControlThread, PeerSocket, SavedEpochs};
 use crate::threads::crawler::CrawlerThread;
+use crate::threads::metrics::MetricsThread;
 use crate::threads::worker::SessionFactory;
 use crate::warm::write::WarmContents;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
@@ -468,6 +469,15 @@ impl Running {
     #[must_use]
     pub fn local_reads(&self) -> LocalReads {
         LocalReads::new(&self.parts.replication)
+    }
+
+    /// Reports to the global recorder of the `metrics` crate, until the result is dropped.
+    ///
+    /// # Errors
+    /// If the thread cannot be started.
+    pub fn report_metrics(&self) -> Result<MetricsThread, StartError> {
+        let name = self.name().map_or_else(|| self.id().0.to_string(), str::to_owned);
+        MetricsThread::start(&self.parts, &name).map_err(StartError::Thread)
     }
 
     /// A handle that stops the node from any thread.

@@ -22,27 +22,36 @@ use ringcached_store::StoreStats;
 use ringcached_telemetry::{CommandLatencies, ConnectionCount, Sums, failed_requests, heaviest};
 use std::fmt::Write;
 
+pub(super) const LATENCY_HELP: &str = "Time from the arrival of a client's request to its reply, \
+                                       by command, and by whether other nodes took part";
+
 /// Renders all metrics.
 pub(crate) fn render(statistics: &Statistics, now: Timestamp) -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     with_local_recorder(&recorder, || {
-        process(statistics, now);
-        requests(statistics, now);
-        let open = statistics.connection_count();
-        let stored = statistics.store.stats();
-        forecast_metrics::record(statistics);
-        connections(statistics, &open);
-        items(&stored);
-        memory(statistics, &open, &stored);
-        namespaces::record(statistics);
-        remote_metrics::record(statistics);
-        if statistics.is_joinable {
-            cluster_metrics::record(statistics);
-        }
+        process();
+        record_node(statistics, now);
     });
     let mut text = recorder.handle().render();
     latencies(statistics, &mut text);
     text
+}
+
+/// Records all metrics except the latencies and those of the process.
+pub(super) fn record_node(statistics: &Statistics, now: Timestamp) {
+    general(statistics, now);
+    requests(statistics, now);
+    let open = statistics.connection_count();
+    let stored = statistics.store.stats();
+    forecast_metrics::record(statistics);
+    connections(statistics, &open);
+    items(&stored);
+    memory(statistics, &open, &stored);
+    namespaces::record(statistics);
+    remote_metrics::record(statistics);
+    if statistics.is_joinable {
+        cluster_metrics::record(statistics);
+    }
 }
 
 /// Sets a counter without labels.
@@ -57,7 +66,7 @@ pub(super) fn set(name: &'static str, help: &'static str, value: f64) {
     gauge!(name).set(value);
 }
 
-fn process(statistics: &Statistics, now: Timestamp) {
+fn general(statistics: &Statistics, now: Timestamp) {
     describe_gauge!("ringcached_build_info", "Version of the node; always 1");
     gauge!(
         "ringcached_build_info",
@@ -75,6 +84,9 @@ fn process(statistics: &Statistics, now: Timestamp) {
         "Share of the last ten seconds in which the process did not get to run",
         statistics.delays.stalled_share(now),
     );
+}
+
+fn process() {
     describe_counter!("process_cpu_seconds_total", "CPU time used by the process");
     // The exporter's counters are whole numbers.
     counter!("process_cpu_seconds_total").absolute(Cpu::so_far().seconds() as u64);
@@ -218,9 +230,7 @@ fn items(stats: &StoreStats) {
 /// already.
 fn latencies(statistics: &Statistics, text: &mut String) {
     let name = "ringcached_request_duration_seconds";
-    let help = "Time from the arrival of a client's request to its reply, by command, and by \
-                whether other nodes took part";
-    write_help_line(text, name, None, None, help);
+    write_help_line(text, name, None, None, LATENCY_HELP);
     write_type_line(text, name, None, None, "histogram");
     for CommandLatencies { command, path, sum } in
         CommandLatencies::all(&statistics.requests.latencies)

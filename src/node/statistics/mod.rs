@@ -10,6 +10,7 @@ mod cluster_report;
 pub(crate) mod connections;
 mod forecast_metrics;
 pub(crate) mod general;
+pub(crate) mod host_metrics;
 pub(crate) mod metrics;
 mod namespaces;
 pub(crate) mod node_report;

@@ -4,9 +4,11 @@ pub(crate) mod control;
 pub(crate) mod crawler;
 mod lane;
 pub(crate) mod link_log;
-mod priority;
+pub(crate) mod metrics;
+pub(crate) mod priority;
 mod transfer;
 pub(crate) mod worker;
+
 
 use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};
 use std::sync::Arc;
