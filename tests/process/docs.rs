@@ -63,6 +63,29 @@ fn examples_use_real_options() {
 }
 
 #[test]
+fn the_architecture_page_names_code_that_exists() {
+    let page = read(&root().join("docs/architecture.md")).replace("```", "");
+    let spans = page.split('`').skip(1).step_by(2);
+    let names: Vec<&str> = spans.filter_map(|span| span.split(' ').next()).collect();
+
+    let mut code = String::new();
+    for name in names.iter().filter(|name| name.contains('/') && !name.starts_with('/')) {
+        let places = [root().join("src").join(name), root().join(name)];
+        let path = places.iter().find(|path| path.exists());
+        let path = path.unwrap_or_else(|| panic!("{name} is not there"));
+        if path.is_file() {
+            code.push_str(&read(path));
+        }
+    }
+    assert!(!code.is_empty(), "the page names no files");
+
+    for (owner, method) in names.iter().filter_map(|name| name.split_once("::")) {
+        let is_defined = ['(', '<'].iter().any(|next| code.contains(&format!("fn {method}{next}")));
+        assert!(is_defined && code.contains(owner), "no file on the page has {owner}::{method}");
+    }
+}
+
+#[test]
 fn broken_commands_are_noticed() {
     let broken = [
         "cargo run --release -- ring show --nodes 0",
