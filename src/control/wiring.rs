@@ -8,7 +8,7 @@ use crate::decisions::symptoms::Symptoms;
 use crate::decisions::withdrawal::Withdrawal;
 use crate::departures::Departures;
 use crate::draining::DrainHandle;
-use crate::epochs::RecorderParts;
+use crate::epochs::RecorderHandles;
 use crate::failover::Takeover;
 use crate::failover::held_back::{Failover, FailoverCounters};
 use crate::failover::leases::PrimaryLeases;
@@ -123,8 +123,11 @@ pub(crate) fn withdrawal(
     )
 }
 
-pub(crate) fn recorder_parts(parts: &ReplicationParts, config: &ControllerConfig) -> RecorderParts {
-    RecorderParts {
+pub(crate) fn recorder_parts(
+    parts: &ReplicationParts,
+    config: &ControllerConfig,
+) -> RecorderHandles {
+    RecorderHandles {
         store: Arc::clone(&parts.store),
         view: parts.view.clone(),
         clock: Arc::clone(&parts.clock),

@@ -45,7 +45,7 @@ const RETRY_MS: u64 = 100;
 
 /// Records in which slots this node writes, and without whom.
 pub(crate) struct EpochRecorder {
-    parts: RecorderParts,
+    handles: RecorderHandles,
     epochs: Epochs,
     attendance: Attendance,
     journaling: Journaling,
@@ -68,7 +68,7 @@ pub(crate) struct EpochRecorder {
 }
 
 /// What the recorder reads and changes outside the controller.
-pub(crate) struct RecorderParts {
+pub(crate) struct RecorderHandles {
     pub(crate) store: Arc<Store>,
     pub(crate) view: SharedView,
     pub(crate) clock: Arc<Clock>,
@@ -84,7 +84,7 @@ pub(crate) struct RecorderParts {
 
 impl EpochRecorder {
     pub(crate) fn new(
-        parts: RecorderParts,
+        handles: RecorderHandles,
         saved: Option<EpochReport>,
         info: &NodeInfo,
         detection_time: Duration,
@@ -95,14 +95,14 @@ impl EpochRecorder {
         if let Some(saved) = saved {
             epochs.restore(saved, now);
         }
-        parts.repairs.set_last_own_version(parts.store.versions().last_version());
-        if parts.journal.end_unattended() {
-            let unjournaled = SlotList::of_ascending(0..parts.store.replica().slots());
+        handles.repairs.set_last_own_version(handles.store.versions().last_version());
+        if handles.journal.end_unattended() {
+            let unjournaled = SlotList::of_ascending(0..handles.store.replica().slots());
             epochs.open(EpochTerms { unjournaled, ..EpochTerms::default() }, now);
             epochs.write_off();
         }
         Self {
-            parts,
+            handles,
             epochs,
             attendance: Attendance::new(now),
             journaling: Journaling::default(),
@@ -133,7 +133,7 @@ impl EpochRecorder {
             && self.epochs.is_active()
             && !self.has_changed
             && self.epochs.are_refills_heard()
-            && !self.parts.trust.has_turned_away(|node| self.attendance.is_present(node))
+            && !self.handles.trust.has_turned_away(|node| self.attendance.is_present(node))
     }
 
     /// How many nodes have to serve for this one to take writes, as of the last advance.
@@ -143,7 +143,7 @@ impl EpochRecorder {
             self.log_bytes(),
             self.advanced_at,
         );
-        for_journals.max(self.parts.min_nodes_for_writes)
+        for_journals.max(self.handles.min_nodes_for_writes)
     }
 
     /// How often this node has asked to be synced again.
@@ -158,7 +158,7 @@ impl EpochRecorder {
 
     /// Call it when this node stops executing. It may be about to follow another ring.
     pub(crate) fn stop(&mut self) {
-        self.parts.repairs.set_last_own_version(self.parts.store.versions().last_version());
+        self.handles.repairs.set_last_own_version(self.handles.store.versions().last_version());
         self.has_stopped = true;
         self.has_changed = true;
     }
@@ -167,9 +167,9 @@ impl EpochRecorder {
     pub(crate) fn dismiss(&mut self, node: NodeId, known: &Knowledge) {
         self.attendance.dismiss(
             |other| other == node,
-            &self.parts.view.load(),
+            &self.handles.view.load(),
             known,
-            self.parts.clock.now(),
+            self.handles.clock.now(),
         );
         self.has_changed = true;
     }
@@ -177,10 +177,15 @@ impl EpochRecorder {
     /// Call it before a view is published, so that no write by that view escapes the journal.
     pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
         let is_gone = |node| !gets_writes(node, view, known);
-        self.attendance.dismiss(is_gone, &self.parts.view.load(), known, self.parts.clock.now());
+        self.attendance.dismiss(
+            is_gone,
+            &self.handles.view.load(),
+            known,
+            self.handles.clock.now(),
+        );
         if known.lifecycle().executes() {
             let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
-            self.parts.journal.slots().add_all(&of_absent);
+            self.handles.journal.slots().add_all(&of_absent);
         }
         self.has_changed = true;
     }
@@ -190,7 +195,7 @@ impl EpochRecorder {
         self.has_changed
             || self.epochs.has_input()
             || !self.journaling.is_idle()
-            || self.parts.journal.is_awaited()
+            || self.handles.journal.is_awaited()
     }
 
     /// Call it at every tick, and whenever it is due.
@@ -200,20 +205,20 @@ impl EpochRecorder {
         purging: &mut Purging,
         out: &mut EffectQueue,
     ) {
-        let now = self.parts.clock.now();
+        let now = self.handles.clock.now();
         if now >= mem::replace(&mut self.advanced_at, now) + self.sleep_after {
             self.epochs.fall_asleep(now);
         }
         let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
         self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
-        let view = Arc::clone(&self.parts.view.load());
+        let view = Arc::clone(&self.handles.view.load());
         self.update_contacts(known);
         self.apply_doubts(known, purging, now);
         if self.update_own_epoch(&view, purging.kept_slots(), known, now, out) {
             self.update_contacts(known);
             self.apply_doubts(known, purging, now);
         }
-        self.journaling.release(&self.epochs, &self.parts.readers, now);
+        self.journaling.release(&self.epochs, &self.handles.readers, now);
 
         let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
         let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();
@@ -222,7 +227,7 @@ impl EpochRecorder {
         {
             out.tell(vec![node], ControlNotice::Epochs(ringcached_wire::encode_epochs(&report)));
         }
-        self.parts.trust.set_own_sequence(self.epochs.sequence());
+        self.handles.trust.set_own_sequence(self.epochs.sequence());
     }
 
     fn update_contacts(&mut self, known: &Knowledge) {
@@ -230,7 +235,7 @@ impl EpochRecorder {
         let facts = |&NodeInfo { node, generation, .. }: &NodeInfo| {
             let executes = membership.can_execute(node);
             let is_in_reach =
-                known.is_linked(node) || executes && !self.parts.peers.is_unreachable(node);
+                known.is_linked(node) || executes && !self.handles.peers.is_unreachable(node);
             let is_awaited =
                 is_in_reach && !has_withdrawn(known) && !membership.has_shut_down(node);
             (
@@ -247,7 +252,7 @@ impl EpochRecorder {
     }
 
     fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
-        let trust = &self.parts.trust;
+        let trust = &self.handles.trust;
         let doubts = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
@@ -280,8 +285,8 @@ impl EpochRecorder {
         });
         // In this order: the writes that the admitted nodes have missed are in the queue by now.
         self.has_changed |=
-            self.attendance.admit(&newcomers, &self.epochs, known, &self.parts.work);
-        let MissedWrites { keys, flushed_prefixes, missed_by, calls } = self.parts.journal.take();
+            self.attendance.admit(&newcomers, &self.epochs, known, &self.handles.work);
+        let MissedWrites { keys, flushed_prefixes, missed_by, calls } = self.handles.journal.take();
         self.journaling.add_flushes(flushed_prefixes);
         self.journaling.add(&keys, calls, now);
         self.journaling.enter(&mut self.epochs, now, out);
@@ -289,13 +294,13 @@ impl EpochRecorder {
         let is_gone = |node| {
             has_stopped
                 || missed_by.contains(&node)
-                || self.parts.peers.is_unreachable(node) && !known.is_linked(node)
+                || self.handles.peers.is_unreachable(node) && !known.is_linked(node)
         };
         if has_stopped || self.attendance.is_any_present(is_gone) {
             self.attendance.dismiss(is_gone, view, known, now);
             self.has_changed = true;
         }
-        let is_read_only = self.parts.authority.lacks_write_quorum()
+        let is_read_only = self.handles.authority.lacks_write_quorum()
             && known.lifecycle().executes()
             && self.journaling.is_idle()
             && known.membership().live_infos().all(|info| self.attendance.is_present(info.node));
@@ -333,7 +338,7 @@ impl EpochRecorder {
 
     fn terms(&mut self, view: &ClusterView, kept: &SlotSet, known: &Knowledge) -> EpochTerms {
         let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
-        self.parts.journal.slots().replace(&of_absent);
+        self.handles.journal.slots().replace(&of_absent);
         let unjournaled = kept.without(&of_absent);
         let journaled =
             if self.is_read_only { SlotSet::default() } else { kept.without(&unjournaled) };
@@ -351,24 +356,25 @@ impl EpochRecorder {
     }
 
     fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
-        if self.parts.store.versions().last_version() == Version::ZERO {
+        if self.handles.store.versions().last_version() == Version::ZERO {
             self.epochs.close_unused();
         }
         let Some(terms) = terms else { return self.epochs.close() };
-        self.epochs.open(terms, self.parts.store.versions().version_time(self.parts.clock.now()));
+        self.epochs
+            .open(terms, self.handles.store.versions().version_time(self.handles.clock.now()));
         self.opened_at = now;
         self.journaling.start_over();
         self.journaling.enter(&mut self.epochs, now, out);
     }
 
     fn log_bytes(&self) -> u64 {
-        (self.parts.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+        (self.handles.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
     }
 
     fn review(&mut self, known: &Knowledge, now: Timestamp) {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
-            self.parts.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
+            self.handles.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
             self.has_changed |= self.attendance.review(&self.epochs, known, now);
             self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
             let bytes = self.log_bytes() as usize;

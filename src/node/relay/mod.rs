@@ -11,7 +11,7 @@ use ringcached_remotes::{Remotes, RemotesConfig};
 use ringcached_replication::ClusterClock;
 use ringcached_store::Store;
 use ringcached_sync::Locked;
-use sender::SenderParts;
+use sender::SenderHandles;
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -33,7 +33,7 @@ const LAST_DELIVERY: Duration = Duration::from_secs(1);
 /// Passes the changes of a node on to its remotes.
 pub struct Relay {
     reporter: OutboxReporter,
-    for_senders: SenderParts,
+    for_senders: SenderHandles,
     store: Arc<Store>,
     remotes: Arc<Remotes>,
     cluster_clock: ClusterClock,
@@ -50,7 +50,7 @@ impl Relay {
             cluster_clock: node.replication.cluster_clock.clone(),
             shutdown: Arc::clone(&node.shutdown),
             reporter: OutboxReporter::new(node),
-            for_senders: SenderParts::new(&node.replication),
+            for_senders: SenderHandles::new(&node.replication),
             thread: Mutex::default(),
         }
     }
@@ -104,7 +104,7 @@ impl Relay {
 
 struct RelayLoop {
     remotes: Arc<Remotes>,
-    for_senders: SenderParts,
+    for_senders: SenderHandles,
     reporter: OutboxReporter,
     senders: JoinSet<()>,
 }

@@ -43,7 +43,7 @@ const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
 /// What a sender reads, and where it reports what it has dropped.
 #[derive(Clone)]
-pub(super) struct SenderParts {
+pub(super) struct SenderHandles {
     me: NodeId,
     remotes: Arc<Remotes>,
     overviews: Arc<OverviewCell>,
@@ -52,7 +52,7 @@ pub(super) struct SenderParts {
     cluster_clock: ClusterClock,
 }
 
-impl SenderParts {
+impl SenderHandles {
     pub(super) fn new(parts: &ReplicationParts) -> Self {
         Self {
             me: parts.me,
@@ -66,15 +66,15 @@ impl SenderParts {
 }
 
 /// Runs until it is dropped.
-pub(super) async fn deliver(parts: SenderParts, target: RemoteTarget) {
+pub(super) async fn deliver(handles: SenderHandles, target: RemoteTarget) {
     let mut pause = RETRY_PAUSE_MIN;
     // The nodes of a cluster begin with different servers of a region.
-    let first = parts.me.0 as usize % target.servers().len().max(1);
+    let first = handles.me.0 as usize % target.servers().len().max(1);
     for address in target.servers().iter().cycle().skip(first) {
         let began = Instant::now();
-        let Err(why) = RemoteConnection::run(&parts, &target, address).await;
+        let Err(why) = RemoteConnection::run(&handles, &target, address).await;
         let error = format!("{address} {why}");
-        if parts.remotes.set_error(target.id(), Some(error.clone())).is_none() {
+        if handles.remotes.set_error(target.id(), Some(error.clone())).is_none() {
             let name = &target.remote().name;
             warn!(
                 "cannot pass invalidations on to {name}: {error}. They are queued until it is back"
@@ -91,7 +91,7 @@ pub(super) async fn deliver(parts: SenderParts, target: RemoteTarget) {
 
 /// A connection to a server that has answered the greeting.
 struct RemoteConnection<'a> {
-    parts: &'a SenderParts,
+    handles: &'a SenderHandles,
     target: &'a RemoteTarget,
     server: Arc<RemoteServer>,
     software: ServerSoftware,
@@ -122,13 +122,13 @@ enum RemoteError {
 
 impl<'a> RemoteConnection<'a> {
     async fn run(
-        parts: &'a SenderParts,
+        handles: &'a SenderHandles,
         target: &'a RemoteTarget,
         address: &'a str,
     ) -> Result<Infallible, RemoteError> {
         let access = target.remote().access.clone().timeout(TIMEOUT);
         let server = Arc::new(RemoteServer::open(&access, address).await?);
-        let software = match server.command(&hello(parts, target)).await {
+        let software = match server.command(&hello(handles, target)).await {
             Ok(_) => ServerSoftware::Ringcached,
             Err(ClientError::Refused(reply)) if reply.line() == "ERROR" => {
                 ServerSoftware::Memcached
@@ -142,11 +142,11 @@ impl<'a> RemoteConnection<'a> {
             }
         }
         let dump_turn = Semaphore::new(1);
-        Ok(Self { parts, target, server, software, address, dump_turn }.send_for_ever().await?)
+        Ok(Self { handles, target, server, software, address, dump_turn }.send_for_ever().await?)
     }
 
     async fn send_for_ever(&self) -> Result<Infallible, ClientError> {
-        let remotes = &self.parts.remotes;
+        let remotes = &self.handles.remotes;
         let id = self.target.id();
         let source = |timeout| Arc::new(LookupSource::new(id, Arc::clone(&self.server), timeout));
         let source = self.target.read_through().map(source);
@@ -198,7 +198,7 @@ impl<'a> RemoteConnection<'a> {
     }
 
     fn clear_error(&self) {
-        if self.parts.remotes.set_error(self.target.id(), None).is_some() {
+        if self.handles.remotes.set_error(self.target.id(), None).is_some() {
             let name = &self.target.remote().name;
             let server = self
                 .target
@@ -245,11 +245,11 @@ impl<'a> RemoteConnection<'a> {
             format!("their copies in {name} were outdated by a flush or by lost invalidations");
         let Some(items) = items else {
             warn!("dropped all items at {}, because {reason}", self.address);
-            return self.parts.repairs.drops.add_estimate(0, &reason, self.parts.clock.now());
+            return self.handles.repairs.drops.add_estimate(0, &reason, self.handles.clock.now());
         };
         warn!("dropped {items} items at {}, because {reason}", self.address);
-        self.parts.repairs.purges.count_for_remote(items);
-        self.parts.repairs.drops.add(items, &reason, self.parts.clock.now());
+        self.handles.repairs.purges.count_for_remote(items);
+        self.handles.repairs.drops.add(items, &reason, self.handles.clock.now());
     }
 
     async fn delete(&self, mut keys: Vec<&[u8]>) -> Result<(), ClientError> {
@@ -319,20 +319,20 @@ impl<'a> RemoteConnection<'a> {
         let sent = Instant::now();
         let command = match self.software {
             ServerSoftware::Memcached => "mn".to_owned(),
-            ServerSoftware::Ringcached => hello(self.parts, self.target),
+            ServerSoftware::Ringcached => hello(self.handles, self.target),
         };
         self.server.command(&command).await.map(|_| Answered::Heartbeat { sent })
     }
 }
 
 /// Says who this node is, and tells a region how far this cluster has got.
-fn hello(parts: &SenderParts, target: &RemoteTarget) -> String {
+fn hello(handles: &SenderHandles, target: &RemoteTarget) -> String {
     let hello = format!(
         "remote hello {} {}",
-        parts.me.0,
-        parts.overviews.generation(parts.clock.started())
+        handles.me.0,
+        handles.overviews.generation(handles.clock.started())
     );
-    match parts.remotes.heartbeat(target.id(), parts.cluster_clock.now()) {
+    match handles.remotes.heartbeat(target.id(), handles.cluster_clock.now()) {
         Some(heartbeat) if target.fleet_server().is_none() => format!("{hello} {heartbeat}"),
         _ => hello,
     }

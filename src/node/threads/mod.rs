@@ -9,7 +9,6 @@ pub(crate) mod priority;
 mod transfer;
 pub(crate) mod worker;
 
-
 use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};
 use std::sync::Arc;
 
