@@ -56,7 +56,7 @@ impl<'a> Executor<'a> {
         self.send_copies()
     }
 
-    #[inline]
+    #[inline(never)]
     fn send_copies(&mut self) -> Option<SentCopies> {
         let copies = self.copies.take().filter(|copies| !copies.is_empty())?;
         Some(self.worker.send_copies(&copies, self.worker.batch.sequence.get(), self.now()))
@@ -261,6 +261,10 @@ impl<'a> Executor<'a> {
     ) -> R {
         let now = self.now();
         self.worker.sample(key, || SampledOp::of(op));
+        debug_assert!(
+            placed.is_some() || self.worker.router.view(ClusterView::is_alone),
+            "a key that is not placed gets no copies"
+        );
         let is_alone = placed.is_none() || self.worker.router.view(ClusterView::is_alone);
         let mut has_changed = false;
         let mut is_missing = false;
@@ -378,7 +382,9 @@ impl<'a> Executor<'a> {
 impl Drop for Executor<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.send_copies();
+        if self.copies.is_some() {
+            self.send_copies();
+        }
     }
 }
 
