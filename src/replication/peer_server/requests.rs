@@ -289,6 +289,22 @@ mod tests {
     }
 
     #[test]
+    fn a_read_counts_only_once_its_value_fits() {
+        let parts = only_primary();
+        replies(&parts, 0, &["set a 0 0 6\r\naaaaaa\r\n"]);
+        let key = Worker::new(&parts, 0)
+            .router()
+            .hashed(ringcached_protocol::item::Key::new(b"a").unwrap());
+        for (room_bytes, reply, is_fetched) in [(5, Postponed(6), false), (6, Value(6), true)] {
+            assert_eq!(replies(&parts, room_bytes, &["get a\r\n"]), [reply]);
+            assert_eq!(
+                parts.store.peek(key, parts.clock.now(), |item| item.meta().fetched),
+                Some(is_fetched)
+            );
+        }
+    }
+
+    #[test]
     fn replies_go_out_before_the_deadline_and_before_the_call_ends() {
         assert_eq!([100, 5000, 60_000].map(replica_wait_ms), [80, 4500, 4500]);
     }

@@ -191,6 +191,45 @@ impl<'a> Executor<'a> {
         Some(outcome)
     }
 
+    /// Executes a plain read as the primary, if the value has at most `room_bytes`. Returns none, and
+    /// leaves no trace, if the request needs more than that one lookup.
+    #[inline]
+    pub(super) fn read_within(
+        &self,
+        request: &Request<'_>,
+        room_bytes: usize,
+        take_value: impl FnOnce(&Response, &StoredItem<'_>),
+    ) -> Option<Response> {
+        let Op::Get(get @ Get { touch: None, unseen: false, .. }) = &request.op else {
+            return None;
+        };
+        if !reads_only(get, None, self.now()) {
+            return None;
+        }
+        let answer = |item: &StoredItem<'_>| {
+            let meta = item.meta();
+            (item.value_len() <= room_bytes && reads_only(get, Some(&meta), self.now())).then(
+                || {
+                    let response = self.found(request, item, &meta);
+                    if response.has_value(request.wanted) {
+                        take_value(&response, item);
+                    }
+                    response
+                },
+            )
+        };
+        let found = self.store().read_counting_if(
+            request.key,
+            self.now(),
+            ReadMode::Counted,
+            answer,
+            Option::is_some,
+        );
+        let response = found.unwrap_or(Some(Response::NOT_FOUND))?;
+        self.worker.sample(request.key, || SampledOp::Read);
+        Some(response)
+    }
+
     /// Answers a read from a replica's item. Owners evict independently, so the lack of one is no
     /// answer.
     #[inline(never)]

@@ -50,8 +50,10 @@ impl<'a> ReplyBuilder<'a> {
     /// Executes the next request, and returns its reply without the value.
     pub fn execute(&mut self, request: &Request<'_>, shared: Option<&SharedValue>) -> Reply<()> {
         let placed = &self.worker.router.place(request.key.hash);
-        let obstacle = self.obstacle(request, placed, Version::ZERO);
-        let reply = obstacle.unwrap_or_else(|| self.run(request, placed, shared));
+        let reply = self
+            .read_at_once(request, placed)
+            .or_else(|| self.obstacle(request, placed, Version::ZERO))
+            .unwrap_or_else(|| self.run(request, placed, shared));
         self.record(request, reply)
     }
 
@@ -94,6 +96,20 @@ impl<'a> ReplyBuilder<'a> {
             awaited: self.awaited,
             copies: self.executor.finish(),
         }
+    }
+
+    /// Answers the usual read with the same lookup that finds out whether its value fits.
+    #[inline]
+    fn read_at_once(&mut self, request: &Request<'_>, placed: &PlacedKey) -> Option<Reply<()>> {
+        let is_usual = request.reads() && self.role == Role::Primary && self.last_skipped.is_none();
+        if !is_usual || !self.may_execute(request, placed) {
+            return None;
+        }
+        let room_bytes = self.room_bytes.saturating_sub(self.replies.value_bytes());
+        let response = self.executor.read_within(request, room_bytes, |&response, item| {
+            self.replies.push_with_value(Reply::Done(response, Some(())), item);
+        })?;
+        Some(Reply::Done(response, response.has_value(request.wanted).then_some(())))
     }
 
     /// The reply to a request that cannot be executed now. The caller has the value of version `held`.

@@ -63,6 +63,19 @@ impl WorkerStore {
         mode: ReadMode,
         visit: impl FnOnce(&StoredItem<'_>) -> R,
     ) -> Option<R> {
+        self.read_counting_if(key, now, mode, visit, |_| true)
+    }
+
+    /// Like [`Self::read`], but a hit leaves no trace unless its result `counts`.
+    #[inline]
+    pub fn read_counting_if<R>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        mode: ReadMode,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+        counts: impl FnOnce(&R) -> bool,
+    ) -> Option<R> {
         let store = &*self.store;
         store.flushes().flush_if_due(now);
         let shared = &store.shared;
@@ -86,7 +99,10 @@ impl WorkerStore {
             }
         };
         let result = visit(&item);
-        if mode != ReadMode::Uncounted && item.record.count_read(shared.second(now)) {
+        if mode != ReadMode::Uncounted
+            && counts(&result)
+            && item.record.count_read(shared.second(now))
+        {
             shared.recent_reads.add(self.worker, key.hash);
         }
         drop(item);
