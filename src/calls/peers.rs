@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing::{info, warn};
 
 /// Is told what has become of calls and links, on whichever thread finds out.
@@ -44,6 +45,8 @@ pub struct Peers {
     unreachable: UnreachableNodes,
     wall_clocks: WallClocks,
     traffic: LinkTraffic,
+    /// The threads that may have taken a failed call off its link, and not yet told the observer.
+    settling: AtomicUsize,
     /// For the names and zones of the nodes.
     overviews: Arc<OverviewCell>,
     observer: Box<dyn CallObserver>,
@@ -63,6 +66,7 @@ impl Peers {
             unreachable: UnreachableNodes::default(),
             wall_clocks: WallClocks::default(),
             traffic: LinkTraffic::default(),
+            settling: AtomicUsize::new(0),
             overviews: Arc::clone(overviews),
             observer: Box::new(observer),
         }
@@ -137,6 +141,7 @@ impl Peers {
         let peer = self.get_or_add(node);
         self.traffic.add(link);
         self.close_breaker(node);
+        let _settling = self.begin_settling();
         self.settle_all(node, peer.linked(link));
         if link.lane() == BULK_LANE {
             self.observer.bulk_link_opened();
@@ -153,6 +158,7 @@ impl Peers {
     pub fn unlinked(&self, link: &Arc<Link>) {
         self.traffic.remove(link, self.overviews.last().is_in_other_zone(link.node()));
         if let Some(peer) = self.get(link.node()) {
+            let _settling = self.begin_settling();
             self.settle_all(peer.node, peer.unlinked(link));
         }
     }
@@ -272,9 +278,29 @@ impl Peers {
         self.observer.invalidated(holdings);
     }
 
+    /// Whether the observer knows of every failed call that is no longer in flight.
+    pub fn are_failures_settled(&self) -> bool {
+        self.settling.load(Ordering::SeqCst) == 0
+    }
+
+    /// A worker calls this before it ends calls that have failed.
+    pub(crate) fn begin_settling(&self) -> Settling<'_> {
+        self.settling.fetch_add(1, Ordering::SeqCst);
+        Settling(&self.settling)
+    }
+
     fn settle_all(&self, node: NodeId, failed: Vec<FailedCall>) {
         for failed in failed {
             self.settle(node, failed);
         }
+    }
+}
+
+/// Lasts until the observer has been told.
+pub(crate) struct Settling<'a>(&'a AtomicUsize);
+
+impl Drop for Settling<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -141,6 +141,8 @@ impl Rpc {
 
     /// Ends a call with the outcome that its reply gives.
     pub fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
+        let has_failed = matches!(outcome, CallOutcome::Refused | CallOutcome::NoRoom);
+        let _settling = has_failed.then(|| self.peers.begin_settling());
         let answered = self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
         self.peers.close_breaker(link.node());
         match answered.unwrap_or(Ok(Vec::new())) {

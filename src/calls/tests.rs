@@ -8,7 +8,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
 use ringcached_wire::{Ack, Message, PathProbe};
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 const OTHER: NodeId = NodeId(2);
@@ -142,4 +142,37 @@ fn a_mirror_counts_as_invalidated_once_its_node_has_replied() {
     assert!(scene.recorder.holdings.locked().is_empty());
     scene.reply(Ack { call, accepted: true });
     assert_eq!(*scene.recorder.holdings.locked(), [holding]);
+}
+
+#[test]
+fn a_failure_is_not_settled_until_the_observer_knows_of_it() {
+    #[derive(Clone, Debug, Default)]
+    struct Witness {
+        peers: Arc<OnceLock<Weak<Peers>>>,
+        was_settled: Arc<OnceLock<bool>>,
+    }
+
+    impl CallObserver for Witness {
+        fn failed(&self, _: NodeId, _: FailedCall) {
+            let peers = self.peers.get().and_then(Weak::upgrade).unwrap();
+            self.was_settled.set(peers.are_failures_settled()).unwrap();
+        }
+
+        fn invalidated(&self, _: &[Holding]) {}
+
+        fn bulk_link_opened(&self) {}
+    }
+
+    let refuse: fn(&Scene, u32) = |scene, call| scene.reply(Ack { call, accepted: false });
+    for fail in [refuse, |scene, _| scene.rpc.peers().unlinked(&scene.link)] {
+        let witness = Witness::default();
+        let peers = Arc::new(Peers::new(1, &Arc::default(), witness.clone()));
+        witness.peers.set(Arc::downgrade(&peers)).unwrap();
+        let scene =
+            Scene { rpc: Rpc::new(&peers, 0, &Budget::new(1 << 20), CALL_MS), ..Scene::new() };
+        peers.linked(&scene.link);
+        fail(&scene, scene.send_copy().unwrap());
+        assert_eq!(witness.was_settled.get(), Some(&false));
+        assert!(peers.are_failures_settled());
+    }
 }

@@ -80,7 +80,8 @@ impl Barrier {
             calls.retain(|&(lane, number)| peer.is_in_flight(lane, number));
         }
         calls.retain(|calls| !calls.calls.is_empty());
-        calls.is_empty()
+        // A copy that has just failed must have marked its slot as stale.
+        calls.is_empty() && self.work.peers.are_failures_settled()
     }
 }
 
