@@ -31,8 +31,10 @@ pub struct Peer {
 /// The interval between two measurements of the round trip.
 const MEASURE_MS: u64 = 200;
 
-/// A link with its calls, and copies of what can be read without the lock.
+/// A link with its calls, and copies of what can be read without the lock. Each worker writes
+/// to its own, so they share no cache line.
 #[derive(Debug)]
+#[repr(align(128))]
 struct PeerLink {
     state: Mutex<LinkCalls>,
     /// See [`LinkCalls::waiting_since_ms`].

@@ -6,6 +6,7 @@ use ringcached_report::RejectedPeer;
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,7 +96,12 @@ const REQUESTER_PAUSE_MS: u64 = 10_000;
 
 /// The clients that changed the node lately.
 #[derive(Debug, Default)]
-pub struct RecentRequesters(Mutex<RepeatedLines<REQUESTER_PAUSE_MS>>);
+pub struct RecentRequesters([Mutex<RequesterLines>; REQUESTER_SHARDS]);
+
+type RequesterLines = RepeatedLines<REQUESTER_PAUSE_MS, { REPEATED_LINES_MAX / REQUESTER_SHARDS }>;
+
+/// Every denied request comes here, so different machines and commands have different locks.
+const REQUESTER_SHARDS: usize = 8;
 
 /// The client that sent a command, as log lines name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +121,8 @@ impl RecentRequesters {
         now: Timestamp,
     ) -> Option<Requester> {
         let machine = address.map(|address| address.ip().to_canonical());
-        let mut lines = self.0.locked();
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((machine, command));
+        let mut lines = self.0[hash as usize % REQUESTER_SHARDS].locked();
         let left_out = lines.count(machine, command.to_owned(), now)?;
         Some(Requester { address, left_out })
     }
@@ -137,7 +144,7 @@ impl fmt::Display for Requester {
 /// The lines of the last `PAUSE_MS` milliseconds, by the machine that caused them. It is none for a
 /// program on this machine that has no address.
 #[derive(Debug, Default)]
-struct RepeatedLines<const PAUSE_MS: u64> {
+struct RepeatedLines<const PAUSE_MS: u64, const LINES_MAX: usize = REPEATED_LINES_MAX> {
     known: BTreeMap<(Option<IpAddr>, String), KnownLine>,
 }
 
@@ -148,7 +155,7 @@ struct KnownLine {
     count: u64,
 }
 
-impl<const PAUSE_MS: u64> RepeatedLines<PAUSE_MS> {
+impl<const PAUSE_MS: u64, const LINES_MAX: usize> RepeatedLines<PAUSE_MS, LINES_MAX> {
     /// Counts a line. Returns how often it was left out since it was logged, or none if that was a
     /// moment ago: then the line is to be left out again.
     fn count(&mut self, from: Option<IpAddr>, line: String, now: Timestamp) -> Option<u64> {
@@ -164,7 +171,7 @@ impl<const PAUSE_MS: u64> RepeatedLines<PAUSE_MS> {
             return Some(count);
         }
         self.known.retain(|_, known| now_ms < known.logged_ms + PAUSE_MS);
-        if self.known.len() >= REPEATED_LINES_MAX {
+        if self.known.len() >= LINES_MAX {
             // More lines would add nothing to those already logged.
             return None;
         }
