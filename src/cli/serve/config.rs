@@ -10,10 +10,10 @@ use super::secret_file::SecretFile;
 use super::users;
 use crate::config_file::{namespaces, remotes};
 use crate::options::unknown_variables;
-use crate::ring::cluster::NAME_BYTES_MAX;
 use crate::ring::node_id;
 use crate::secret_source;
 use ringcached_cluster::ReadFrom;
+use ringcached_cluster::{NODE_NAME_BYTES_MAX, ZONE_NAME_BYTES_MAX};
 use ringcached_connections::ClientTimeouts;
 use ringcached_credentials::{ClientCertificates, TlsFiles};
 use ringcached_namespace::NamespaceList;
@@ -171,10 +171,11 @@ pub(super) fn check(args: &ServeArgs) -> Result<(), CliError> {
 }
 
 fn node(args: &ServeArgs) -> Result<Node, CliError> {
+    let bytes_max = NODE_NAME_BYTES_MAX.min(ZONE_NAME_BYTES_MAX);
     for name in [&args.node_id, &args.zone].into_iter().flatten() {
-        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+        if name.is_empty() || name.len() > bytes_max {
             return Err(CliError::usage(format!(
-                "--node-id and --zone must be 1 to {NAME_BYTES_MAX} bytes long"
+                "--node-id and --zone must be 1 to {bytes_max} bytes long"
             )));
         }
     }
