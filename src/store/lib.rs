@@ -396,5 +396,9 @@ fn stripes_for(memory: u64, config: &StoreConfig) -> u32 {
         let wanted = (STRIPES_PER_THREAD * config.threads) as u64;
         stripes = stripes.max(fitting(STRIPE_BYTES_MIN / 2).min(wanted));
     }
+    // With a single stripe, all writers would take turns. An item has at most half of the memory.
+    if config.threads > 1 && memory >= STRIPE_BYTES_MIN {
+        stripes = stripes.max(2);
+    }
     1 << stripes.clamp(1, STRIPES_MAX).ilog2()
 }

@@ -119,3 +119,22 @@ fn many_threads_get_more_stripes() {
     assert_eq!([1, 4, 8, 32].map(|threads| stripes(64 << 20, threads)), [8, 8, 16, 16]);
     assert_eq!([1, 4, 8, 32].map(|threads| stripes(4 << 30, threads)), [64, 64, 64, 128]);
 }
+
+#[test]
+fn several_threads_have_two_stripes_even_if_an_item_takes_half_of_the_memory() {
+    let config = StoreConfig { threads: 4, item_bytes_max: 8 << 20, ..config(16 << 20) };
+    let store = Store::new(&config, NOW);
+    assert_eq!(store.stripes.len(), 2);
+    let value = vec![7; (8 << 20) - 1024];
+    let set =
+        Op::Store(ringcached_protocol::item::StoreOp::new(StoreMode::Set, &value, Expiry::Never));
+    for number in 0..8_u8 {
+        let key = [b'a' + number];
+        store.apply(hashed(&key), NOW, &set, |_, _| ());
+        assert_eq!(
+            store.get(hashed(&key), NOW, contents).map(|(_, value)| value.len()),
+            Some(value.len())
+        );
+        assert!(store.stats().memory < 17 << 20);
+    }
+}
