@@ -260,25 +260,6 @@ impl Store {
         self.write(request, |stripe| stripe.apply(&self.shared, request, op, visit))
     }
 
-    /// A buffer of exactly `bytes` bytes for a large value that is being received. Its contents are
-    /// arbitrary. Pass the buffer to [`Store::share`] to store it, or to [`Store::recycle_buffer`]
-    /// to reuse its memory.
-    #[must_use]
-    pub fn value_buffer(&self, bytes: usize) -> Vec<u8> {
-        self.shared.pool_of(0).take(bytes)
-    }
-
-    /// Wraps a large value so that [`Store::apply_with_large_value`] can keep it without a copy.
-    #[must_use]
-    pub fn share(&self, bytes: Vec<u8>) -> SharedValue {
-        SharedValue::new(bytes, self.shared.pool_of(0))
-    }
-
-    /// Returns the buffer of a large value that was not stored, so that its memory can be reused.
-    pub fn recycle_buffer(&self, bytes: Vec<u8>) {
-        self.shared.pool_of(0).put_back(bytes);
-    }
-
     /// Runs `write` under the lock of the key's stripe. Afterwards other stripes evict what this
     /// one took beyond the limit.
     #[inline]

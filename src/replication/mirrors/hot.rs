@@ -1,5 +1,6 @@
 //! One worker's cache of the mirrors that it reads most. A hit here takes no lock and changes no
-//! reference count, so workers that read the same key do not slow each other down.
+//! reference count, so workers that read the same key do not slow each other down. Only a large
+//! value is still shared by its count, which is little beside sending it.
 //!
 //! Nobody has to tell the cache of a change, because every hit is checked like one in the table.
 

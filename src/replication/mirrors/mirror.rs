@@ -8,7 +8,7 @@ use ringcached_protocol::item::{
     Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version,
 };
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
+use ringcached_store::WorkerStore;
 use ringcached_sync::ChangeStamp;
 use ringcached_wire::{MirrorRequest, MirrorTerms};
 use std::cell::Cell;
@@ -178,9 +178,14 @@ impl MirrorFetch {
         if self.is_disproved.get() { None } else { self.held.as_ref() }
     }
 
-    /// The mirror of what was fetched. A new large value is copied into memory of the store's pool,
+    /// The mirror of what was fetched. A new large value is copied into memory of the worker's pool,
     /// because it would keep its whole frame alive.
-    pub(super) fn to_mirror(&self, key: Key<'_>, item: &FetchedItem<'_>, store: &Store) -> Mirror {
+    pub(super) fn to_mirror(
+        &self,
+        key: Key<'_>,
+        item: &FetchedItem<'_>,
+        store: &WorkerStore,
+    ) -> Mirror {
         let version = Version(item.terms.version);
         let unchanged = self.held().filter(|held| held.version == version);
         let (small_value, large_value) = match item.value {
@@ -220,7 +225,7 @@ impl MirrorFetch {
     }
 }
 
-fn copy_into_pool(value: &[u8], store: &Store) -> Bytes {
+fn copy_into_pool(value: &[u8], store: &WorkerStore) -> Bytes {
     let mut buffer = store.value_buffer(value.len());
     buffer.copy_from_slice(value);
     Bytes::from_owner(store.share(buffer))

@@ -19,7 +19,7 @@ use hot::MirrorHit;
 use mirror::{FetchedItem, MIRROR_BYTES, Mirror, MirrorFetch};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::Store;
+use ringcached_store::{Store, WorkerStore};
 use ringcached_sync::ChangeCounts;
 use sightings::Sightings;
 use std::sync::atomic::AtomicUsize;
@@ -83,7 +83,7 @@ impl Mirrors {
         key: HashedKey<'_>,
         fetch: &MirrorFetch,
         item: &FetchedItem<'_>,
-        store: &Store,
+        store: &WorkerStore,
     ) {
         let Some(tables) = self.tables.get() else { return };
         tables.sightings.forget(key.hash);

@@ -15,7 +15,7 @@ const ACCESS: CopyAccess = CopyAccess { primary: PRIMARY, has_read_lease: true, 
 const TERM_MS: u32 = 5000;
 
 struct Scene {
-    store: Store,
+    store: WorkerStore,
     mirrors: Arc<Mirrors>,
     hot: HotMirrors,
 }
@@ -32,7 +32,11 @@ impl Scene {
             threads: 1,
         };
         let mirrors = Arc::default();
-        Self { store: Store::new(&config, NOW), hot: HotMirrors::new(&mirrors), mirrors }
+        Self {
+            store: WorkerStore::new(&Arc::new(Store::new(&config, NOW)), 0),
+            hot: HotMirrors::new(&mirrors),
+            mirrors,
+        }
     }
 
     /// Reads a key until it is in the worker's cache, if it fits.

@@ -120,19 +120,21 @@ impl WorkerStore {
         }
     }
 
-    /// See [`Store::value_buffer`].
+    /// A buffer of exactly `bytes` bytes for a large value that is being received. Its contents are
+    /// arbitrary. Pass the buffer to [`Self::share`] to store it, or to [`Self::recycle_buffer`]
+    /// to reuse its memory.
     #[must_use]
     pub fn value_buffer(&self, bytes: usize) -> Vec<u8> {
         self.pool().take(bytes)
     }
 
-    /// See [`Store::share`].
+    /// Wraps a large value so that [`Store::apply_with_large_value`] can keep it without a copy.
     #[must_use]
     pub fn share(&self, bytes: Vec<u8>) -> SharedValue {
         SharedValue::new(bytes, self.pool())
     }
 
-    /// See [`Store::recycle_buffer`].
+    /// Returns the buffer of a large value that was not stored, so that its memory can be reused.
     pub fn recycle_buffer(&self, bytes: Vec<u8>) {
         self.pool().put_back(bytes);
     }
