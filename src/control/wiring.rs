@@ -10,7 +10,7 @@ use crate::departures::Departures;
 use crate::draining::DrainHandle;
 use crate::epochs::RecorderHandles;
 use crate::failover::Takeover;
-use crate::failover::held_back::{Failover, FailoverCounters};
+use crate::failover::held_back::{FailoverCounters, HeldBackSlots};
 use crate::failover::leases::PrimaryLeases;
 use crate::failover::read_leases::ReadLeases;
 use crate::inspection::Inspection;
@@ -85,8 +85,13 @@ pub(crate) fn takeover(
         config.detection_time,
     );
     let read_leases = ReadLeases::new(&parts.readers, &parts.repairs, parts.config.write_ack);
-    let failover =
-        Failover::new(router, &parts.authority, &parts.store, &parts.clock, &control.failovers);
+    let failover = HeldBackSlots::new(
+        router,
+        &parts.authority,
+        &parts.store,
+        &parts.clock,
+        &control.failovers,
+    );
     Takeover::new(leases, read_leases, failover, router, &parts.peers, &parts.work, &parts.clock)
 }
 

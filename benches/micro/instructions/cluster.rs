@@ -178,7 +178,7 @@ impl Stream {
             assert!(is_valid.unwrap());
             messages += 1;
         }
-        counted(|| node.controller.handle_idle()).unwrap();
+        counted(|| node.controller.finish_events()).unwrap();
         node.transmit();
         messages
     }

@@ -536,7 +536,7 @@ impl Controller {
     ///
     /// # Errors
     /// See [`Controller::handle_event`].
-    pub fn handle_idle(&mut self) -> Result<(), RingError> {
+    pub fn finish_events(&mut self) -> Result<(), RingError> {
         self.acknowledge_announces();
         let result = self.advance_ring_follower();
         self.server.finish_jobs();

@@ -169,7 +169,7 @@ fn a_shutdown_is_acknowledged_once_all_calls_to_the_node_ended() {
     assert!(sent(&mut controller, &link).acknowledged.is_empty(), "a call is still open");
     let ack = message(&Message::Ack(Ack { call, accepted: true }));
     assert!(controller.handle_frame(&link, &ack, NOW).unwrap());
-    controller.handle_idle().unwrap();
+    controller.finish_events().unwrap();
     assert_eq!(sent(&mut controller, &link).acknowledged, [5]);
     assert!(parts.repairs.stale.is_synced(OTHER), "a node that shuts down is not synced");
 }

@@ -46,7 +46,7 @@ const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
     /// The end of the first grace period after this process started.
-    grace_ends_at: Timestamp,
+    startup_grace_ends_at: Timestamp,
     /// The highest epoch of a coordinator that other nodes answered with, and that coordinator.
     seen: Option<(u64, NodeId)>,
     /// The epoch of this coordinator in which all owners have applied one of its phases.
@@ -96,8 +96,8 @@ enum SendState {
 type LiveNodes = BTreeMap<NodeId, (u64, bool)>;
 
 impl Coordinator {
-    pub(crate) fn new(grace_ends_at: Timestamp) -> Self {
-        Self { grace_ends_at, ..Self::default() }
+    pub(crate) fn new(startup_grace_ends_at: Timestamp) -> Self {
+        Self { startup_grace_ends_at, ..Self::default() }
     }
 
     /// Whether every peer has finished the last ring that this node sent, if it sent any.
@@ -275,7 +275,7 @@ impl Coordinator {
             me: known.info(),
             members: known.members(),
             live: &live,
-            started_lately: now < self.grace_ends_at,
+            started_lately: now < self.startup_grace_ends_at,
         };
         let wanted = rings
             .wanted_owners(&owners, |node, generation| self.has_acknowledged(node, generation));

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Holds back the slots that this node takes over. Belongs to the control thread.
-pub(crate) struct Failover {
+pub(crate) struct HeldBackSlots {
     router: Rc<Router>,
     authority: Arc<Authority>,
     store: Arc<Store>,
@@ -26,7 +26,7 @@ pub(crate) struct Failover {
     may_copies_differ: bool,
 }
 
-impl Failover {
+impl HeldBackSlots {
     pub(crate) fn new(
         router: &Rc<Router>,
         authority: &Arc<Authority>,
@@ -126,7 +126,7 @@ mod tests {
         let elapsed = move || Duration::from_millis(ticks.load(Ordering::Relaxed) - START_MS);
         let parts = parts_with_clock(&[ME, OTHER], clock_at(&clock_ms).with_elapsed(elapsed));
         let failovers = Arc::default();
-        let mut failover = Failover::new(
+        let mut failover = HeldBackSlots::new(
             Worker::new(&parts, 0).router(),
             &parts.authority,
             &parts.store,

@@ -7,7 +7,7 @@ pub(crate) mod leases;
 pub(crate) mod read_leases;
 
 use crate::effects::EffectQueue;
-use crate::failover::held_back::Failover;
+use crate::failover::held_back::HeldBackSlots;
 use crate::knowledge::Knowledge;
 use crate::transmit::ControlReply;
 use leases::PrimaryLeases;
@@ -31,7 +31,7 @@ pub(crate) struct Takeover {
     router: Rc<Router>,
     leases: PrimaryLeases,
     read_leases: ReadLeases,
-    failover: Failover,
+    held_back: HeldBackSlots,
     /// Work that must end before the slots of down nodes get a new primary. A worker may still
     /// store copies that they sent, although the view already shows them as down.
     barriers: Vec<Barrier>,
@@ -41,7 +41,7 @@ impl Takeover {
     pub(crate) fn new(
         leases: PrimaryLeases,
         read_leases: ReadLeases,
-        failover: Failover,
+        held_back: HeldBackSlots,
         router: &Rc<Router>,
         peers: &Arc<Peers>,
         work: &WorkInFlight,
@@ -54,7 +54,7 @@ impl Takeover {
             clock: Arc::clone(clock),
             leases,
             read_leases,
-            failover,
+            held_back,
             barriers: Vec::new(),
         }
     }
@@ -73,7 +73,7 @@ impl Takeover {
     ) -> ControlReply {
         let until = self.leases.grant(node, Duration::from_millis(term_ms.into()), now, out);
         // Until the takeover, the previous primary may still give terms to mirrors.
-        let may_read = wants_reads && self.failover.is_idle() && self.router.executes(node);
+        let may_read = wants_reads && self.held_back.is_idle() && self.router.executes(node);
         if may_read && self.read_leases.grant(node, until) {
             ControlReply::GrantReadLease(call)
         } else {
@@ -91,14 +91,14 @@ impl Takeover {
     /// its items, so a takeover needs all of them back.
     pub(crate) fn advance_read_leases(&mut self, now: Timestamp, out: &mut EffectQueue) {
         self.read_leases.advance(now, out);
-        if !self.failover.is_idle() {
+        if !self.held_back.is_idle() {
             self.read_leases.revoke_all(now, out);
         }
     }
 
     /// Whether requests are waiting for read leases to end.
     pub(crate) fn awaits_read_leases(&self) -> bool {
-        !(self.read_leases.is_idle() && (self.failover.is_idle() || self.read_leases.is_empty()))
+        !(self.read_leases.is_idle() && (self.held_back.is_idle() || self.read_leases.is_empty()))
     }
 
     /// Holds back the slots of the nodes that have failed. Call it before the view changes.
@@ -107,13 +107,13 @@ impl Takeover {
         let has_ended = |change: &&MemberChange| {
             matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
         };
-        self.failover
+        self.held_back
             .peers_stopped_executing(changes.iter().filter(has_ended).map(|change| change.node));
     }
 
     /// Holds back slots that this node takes over from nodes which may still execute.
     pub(crate) fn hold_back(&mut self, slots: &[u32]) {
-        self.failover.hold_back(slots);
+        self.held_back.hold_back(slots);
     }
 
     /// Call it before the view changes.
@@ -137,7 +137,7 @@ impl Takeover {
             MemberChangeKind::Returned | MemberChangeKind::Found => self.leases.forget_peer(node),
             // The node no longer executes: it stalled, or has stepped down.
             MemberChangeKind::InfoChanged if known.membership().is_joining(node) => {
-                self.failover.peers_stopped_executing([node]);
+                self.held_back.peers_stopped_executing([node]);
                 self.read_leases.end(node);
             }
             _ => {}
@@ -156,12 +156,12 @@ impl Takeover {
     /// remaining copies should be compared.
     pub(crate) fn advance(&mut self, rings: Option<&RingState>) -> bool {
         self.barriers.retain_mut(|barrier| !barrier.is_over());
-        let has_readers = !self.failover.is_idle() && !self.read_leases.is_empty();
+        let has_readers = !self.held_back.is_idle() && !self.read_leases.is_empty();
         if has_readers || !self.barriers.is_empty() || !self.have_leases_expired(rings) {
             return false;
         }
-        self.failover.release_slots();
-        self.failover.take_need_for_check()
+        self.held_back.release_slots();
+        self.held_back.take_need_for_check()
     }
 
     /// Whether all leases of the ring's down nodes have expired. Without a ring, any down node may
@@ -173,6 +173,6 @@ impl Takeover {
 
     /// Whether no node of a ring that is down can still execute, and its slots are taken over.
     pub(crate) fn has_recovered(&self, rings: Option<&RingState>) -> bool {
-        self.have_leases_expired(rings) && self.barriers.is_empty() && self.failover.is_idle()
+        self.have_leases_expired(rings) && self.barriers.is_empty() && self.held_back.is_idle()
     }
 }

@@ -37,7 +37,7 @@ impl Trust {
     }
 
     /// Whether a node has accounted for all writes that it has missed, as far as this one knows.
-    pub fn includes(&self, node: NodeId) -> bool {
+    pub fn is_caught_up(&self, node: NodeId) -> bool {
         !self.has_laggard.load(Ordering::Acquire)
             || self.from_sequence.load().get(&node) != Some(&None)
     }
@@ -101,7 +101,7 @@ impl Trust {
     pub fn take_turned_away(&self) -> Vec<NodeId> {
         let nodes = self.turned_away.load();
         let trusted: Vec<NodeId> =
-            nodes.iter().copied().filter(|&node| self.includes(node)).collect();
+            nodes.iter().copied().filter(|&node| self.is_caught_up(node)).collect();
         if !trusted.is_empty() {
             self.turned_away.update(|nodes| nodes.retain(|node| !trusted.contains(node)));
         }

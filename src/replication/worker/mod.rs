@@ -223,7 +223,7 @@ impl Worker {
         requests: Execute<'_>,
         large_values: &[Bytes],
     ) -> Arc<Completion> {
-        if self.trust.includes(to) {
+        if self.trust.is_caught_up(to) {
             return self.rpc.execute(to, self.now(), requests, large_values);
         }
         // After a partition, the node may not have heard yet of what this one's clients have written.

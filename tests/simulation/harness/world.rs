@@ -737,7 +737,7 @@ impl World {
                         transmit.send(&up.parts.peers);
                     }
                 }
-                up.controller.handle_idle().unwrap();
+                up.controller.finish_events().unwrap();
                 self.process_effects(to);
             }
             Delivery::Link { one, other, generations } => {

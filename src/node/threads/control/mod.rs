@@ -582,7 +582,7 @@ impl ControlLoop {
             // The replies to later frames must not overtake these.
             self.send_messages();
         }
-        log_failure(self.controller.handle_idle());
+        log_failure(self.controller.finish_events());
         self.send_messages();
     }
 
