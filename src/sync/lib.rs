@@ -6,6 +6,7 @@
 mod active_batches;
 pub mod atomic;
 mod change_counts;
+mod interest_flags;
 mod locked;
 #[cfg(all(test, ringcached_loom))]
 mod loom_models;
@@ -14,6 +15,7 @@ mod slots;
 
 pub use active_batches::ActiveBatches;
 pub use change_counts::{ChangeCounts, ChangeStamp};
+pub use interest_flags::InterestFlags;
 pub use locked::Locked;
 pub use published::{Published, Subscriber};
 pub use slots::{SharedSlotSet, SlotSet};

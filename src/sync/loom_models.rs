@@ -1,7 +1,7 @@
 //! Runs the types of this crate in every order that the memory model allows. See `.ci/loom`.
 
 use crate::atomic::{AtomicU32, Ordering::Relaxed};
-use crate::{ActiveBatches, ChangeCounts, Published, SharedSlotSet, SlotSet};
+use crate::{ActiveBatches, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet};
 use std::sync::Arc;
 
 /// Runs two threads against each other, and returns their state once both have ended.
@@ -117,4 +117,34 @@ fn a_set_is_not_empty_once_a_slot_was_added() {
         set.clear();
         assert!(set.is_empty());
     });
+}
+
+/// The second change may find the flag taken by the first, or by then set again.
+#[test]
+fn an_interested_reader_finds_a_change_or_hears_of_it() {
+    for was_registered in [false, true] {
+        loom::model(move || {
+            let state =
+                Arc::new((InterestFlags::default(), AtomicU32::new(0), ChangeCounts::new(1)));
+            let (interest, value, notices) = &*state;
+            if was_registered {
+                interest.register(0);
+            }
+            let for_reader = Arc::clone(&state);
+            let reader = loom::thread::spawn(move || {
+                let (interest, value, notices) = &*for_reader;
+                let stamp = notices.stamp(0);
+                interest.register(0);
+                (stamp, value.load(Relaxed))
+            });
+            for number in 1..=2 {
+                value.store(number, Relaxed);
+                if interest.take(0) {
+                    notices.invalidate(0);
+                }
+            }
+            let (stamp, seen) = reader.join().unwrap();
+            assert!(seen == 2 || notices.stamp(0) != stamp);
+        });
+    }
 }
