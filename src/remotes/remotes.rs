@@ -11,7 +11,7 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_protocol::memcache::text::RegionHeartbeat;
 use ringcached_report::RemoteReport;
 use ringcached_ring::NodeId;
-use ringcached_sync::{Locked, Published};
+use ringcached_sync::{InterestFlags, Locked, Published};
 use ringcached_wire::{KeyChange, OutboxEntries, OutboxReport, QueuedChange, SavedOutbox};
 use std::collections::BTreeMap;
 use std::mem;
@@ -26,6 +26,9 @@ const CLOCK_SLACK: Duration = Duration::from_secs(1);
 /// The memory for values that were looked up, and are not stored yet.
 const LOOKUP_BYTES_MAX: usize = 256 << 20;
 
+/// The one flag of interest that all senders share.
+const ANY_CHANGE: usize = 0;
+
 /// The remotes of this node. All times are by the cluster's clock of versions.
 #[derive(Debug)]
 pub struct Remotes {
@@ -38,7 +41,7 @@ pub struct Remotes {
     /// Wakes [`Self::keep_collecting`].
     collection_due: Notify,
     /// Whether the next change has to wake the senders.
-    may_sender_wait: CachePadded<AtomicBool>,
+    sender_interest: CachePadded<InterestFlags>,
     /// Wakes the senders.
     queued: Notify,
     /// Has the other nodes told of the outbox at once.
@@ -93,7 +96,7 @@ impl Remotes {
                 events: Vec::new(),
             })),
             collection_due: Notify::new(),
-            may_sender_wait: CachePadded::default(),
+            sender_interest: CachePadded::default(),
             queued: Notify::new(),
             report_due: Notify::new(),
             sources: Published::default(),
@@ -157,9 +160,7 @@ impl Remotes {
     pub fn queue(&self, key: &[u8], change: KeyChange, now: Timestamp) -> Option<QueuedChange> {
         let (queued, staged) = self.staging.add_own(key, change, now)?;
         self.limit_staged(staged);
-        if self.may_sender_wait.load(Ordering::SeqCst)
-            && self.may_sender_wait.swap(false, Ordering::SeqCst)
-        {
+        if self.sender_interest.take(ANY_CHANGE) {
             self.queued.notify_waiters();
         }
         Some(queued)
@@ -215,7 +216,7 @@ impl Remotes {
         let queued = self.queued.notified();
         // A worker draws its number and then reads the flag. So it either sees the flag, or its entry
         // is collected here.
-        self.may_sender_wait.store(true, Ordering::SeqCst);
+        self.sender_interest.register(ANY_CHANGE);
         let batch = self.state().outbox.batch_after(target, sent, keys_max);
         if batch.is_empty() {
             queued.await;
