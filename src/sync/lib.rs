@@ -12,6 +12,7 @@ mod locked;
 mod loom_models;
 mod published;
 mod slots;
+mod wake_flag;
 
 pub use active_batches::ActiveBatches;
 pub use change_counts::{ChangeCounts, ChangeStamp};
@@ -19,3 +20,4 @@ pub use interest_flags::InterestFlags;
 pub use locked::Locked;
 pub use published::{Published, Subscriber};
 pub use slots::{SharedSlotSet, SlotSet};
+pub use wake_flag::WakeFlag;

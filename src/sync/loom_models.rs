@@ -1,8 +1,11 @@
 //! Runs the types of this crate in every order that the memory model allows. See `.ci/loom`.
 
 use crate::atomic::{AtomicU32, Ordering::Relaxed};
-use crate::{ActiveBatches, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet};
+use crate::{
+    ActiveBatches, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet, WakeFlag,
+};
 use std::sync::Arc;
+use std::task::{Wake, Waker};
 
 /// Runs two threads against each other, and returns their state once both have ended.
 fn race<S: 'static>(state: S, one: fn(&S), other: fn(&S)) -> Arc<S> {
@@ -147,4 +150,40 @@ fn an_interested_reader_finds_a_change_or_hears_of_it() {
             assert!(seen == 2 || notices.stamp(0) != stamp);
         });
     }
+}
+
+#[derive(Default)]
+struct Task {
+    wakes: AtomicU32,
+    work_taken: AtomicU32,
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        self.wakes.fetch_add(1, Relaxed);
+    }
+}
+
+#[test]
+fn a_task_takes_all_work_or_is_woken() {
+    loom::model(|| {
+        let state = race(
+            (WakeFlag::default(), AtomicU32::new(0), Arc::new(Task::default())),
+            |(flag, work, _)| {
+                for number in 1..=2 {
+                    work.store(number, Relaxed);
+                    flag.raise();
+                }
+            },
+            |(flag, work, task)| {
+                while flag.is_raised(&Waker::from(Arc::clone(task))) {
+                    task.wakes.swap(0, Relaxed);
+                    flag.lower();
+                    task.work_taken.store(work.load(Relaxed), Relaxed);
+                }
+            },
+        );
+        let (_, _, task) = &*state;
+        assert!(task.work_taken.load(Relaxed) == 2 || task.wakes.load(Relaxed) > 0);
+    });
 }

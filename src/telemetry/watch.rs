@@ -7,11 +7,11 @@ use crate::tracked_reads::TrackedReads;
 use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
-use ringcached_sync::{Locked, Published};
+use ringcached_sync::{Locked, Published, WakeFlag};
 use std::fmt;
 use std::io::Write;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
 use std::task::Waker;
 
 /// Maximum connections that watch the log: memcached's limit.
@@ -87,9 +87,8 @@ pub struct Watcher {
     unread: Mutex<mpsc::Receiver<Arc<[u8]>>>,
     /// The bytes of the unread lines, plus [`ONE_SKIPPED`] for each line that was dropped after them.
     backlog: AtomicU64,
-    /// Set after a line is sent, and cleared before lines are taken.
-    has_lines: AtomicBool,
-    waker: OnceLock<Waker>,
+    /// Raised after a line is sent, and lowered before lines are taken.
+    has_lines: WakeFlag,
 }
 
 /// More than all unread lines, so that none fits until the watcher has been told of the gap.
@@ -216,8 +215,7 @@ impl Watcher {
             sender,
             unread: Mutex::new(unread),
             backlog: AtomicU64::new(0),
-            has_lines: AtomicBool::new(false),
-            waker: OnceLock::new(),
+            has_lines: WakeFlag::default(),
         }
     }
 
@@ -225,14 +223,12 @@ impl Watcher {
     /// first call has an effect.
     #[must_use]
     pub fn has_lines(&self, waker: &Waker) -> bool {
-        self.waker.get_or_init(|| waker.clone());
-        // This is a write, so that a publisher that sets the flag later is sure to see the waker.
-        self.has_lines.fetch_or(false, Ordering::AcqRel)
+        self.has_lines.is_raised(waker)
     }
 
     /// Moves the waiting lines to the end of `out`, followed by the number of dropped ones.
     pub fn take(&self, out: &mut Vec<u8>) {
-        self.has_lines.swap(false, Ordering::AcqRel);
+        self.has_lines.lower();
         let from = out.len();
         for line in self.unread.locked().try_iter() {
             out.extend_from_slice(&line);
@@ -255,11 +251,7 @@ impl Watcher {
         }
         // The receiver lives as long as the sender.
         let _ = self.sender.send(Arc::clone(line));
-        if !self.has_lines.swap(true, Ordering::AcqRel)
-            && let Some(waker) = self.waker.get()
-        {
-            waker.wake_by_ref();
-        }
+        self.has_lines.raise();
         true
     }
 
