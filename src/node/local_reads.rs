@@ -6,7 +6,6 @@ use ringcached_replication::{Authority, Namespaces, Primary, ReplicationParts, S
 use ringcached_store::{ReadMode, Store, StoredItem};
 use ringcached_telemetry::{Clock, Counted, RequestStats};
 use std::ops::ControlFlow;
-use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
 /// Reads items in the memory of a node of this process, while the node is the primary of their keys.
@@ -58,10 +57,7 @@ impl LocalReads {
             let is_fresh = meta.recache == RecacheState::default();
             (is_fresh && reads_only(&get, Some(&meta), now)).then(|| value(found))
         });
-        // The processor may not load the item after the checks that follow.
-        fence(Ordering::Acquire);
-        let is_still_primary =
-            Arc::ptr_eq(&view, &self.view.load()) && is_primary(self.clock.now());
+        let is_still_primary = self.view.is_still_current(&view) && is_primary(self.clock.now());
         // A miss becomes a request for the right to recache, which counts it.
         let may_recache = found == Some(None) || recache_s.is_some() && found.is_none();
         if !is_still_primary || may_recache {
@@ -102,7 +98,7 @@ mod tests {
     use ringcached_replication::testing::{START_MS, parts_with_clock};
     use ringcached_ring::{Layout, Node, NodeId, Ring};
     use std::sync::OnceLock;
-    use std::sync::atomic::AtomicU64;
+    use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
     const ME: NodeId = NodeId(1);

@@ -1,6 +1,7 @@
 //! Runs the types of this crate in every order that the memory model allows. See `.ci/loom`.
 
-use crate::atomic::{AtomicU32, Ordering::Relaxed};
+use crate::atomic::AtomicU32;
+use crate::atomic::Ordering::{Relaxed, Release};
 use crate::{
     ActiveBatches, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet, WakeFlag,
 };
@@ -185,5 +186,23 @@ fn a_task_takes_all_work_or_is_woken() {
         );
         let (_, _, task) = &*state;
         assert!(task.work_taken.load(Relaxed) == 2 || task.wakes.load(Relaxed) > 0);
+    });
+}
+
+#[test]
+fn a_read_under_a_current_view_finds_no_write_of_a_later_one() {
+    loom::model(|| {
+        race(
+            (Published::new(1), AtomicU32::new(1)),
+            |(published, item)| {
+                published.publish(2);
+                item.store(2, Release);
+            },
+            |(published, item)| {
+                let view = published.load();
+                let written_under = item.load(Relaxed);
+                assert!(!published.is_still_current(&view) || written_under <= **view);
+            },
+        );
     });
 }

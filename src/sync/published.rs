@@ -1,6 +1,6 @@
 //! A view that many threads read and that is replaced as a whole, such as that of the cluster.
 
-use crate::atomic::{ArcSwap, AtomicU64, Ordering};
+use crate::atomic::{ArcSwap, AtomicU64, Ordering, fence};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -53,6 +53,16 @@ impl<V> Published<V> {
     #[must_use]
     pub fn load(&self) -> impl Deref<Target = Arc<V>> + use<V> {
         self.0.current.load()
+    }
+
+    /// Whether a view from [`Published::load`] is still the current one. If so, it was current during
+    /// all that this thread has read in between.
+    #[inline]
+    #[must_use]
+    pub fn is_still_current(&self, view: &Arc<V>) -> bool {
+        // The processor may not put off earlier loads until after the checks that follow.
+        fence(Ordering::Acquire);
+        Arc::ptr_eq(view, &self.0.current.load())
     }
 
     /// Creates a reader for one worker.
