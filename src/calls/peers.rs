@@ -11,13 +11,12 @@ use crate::wall_clocks::WallClocks;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_sync::{Published, Subscriber};
+use ringcached_sync::{ActiveJob, ActiveJobs, Published, Subscriber};
 use ringcached_wire::{BULK_LANE, Message};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing::{info, warn};
 
 /// Is told what has become of calls and links, on whichever thread finds out.
@@ -46,7 +45,7 @@ pub struct Peers {
     wall_clocks: WallClocks,
     traffic: LinkTraffic,
     /// The threads that may have taken a failed call off its link, and not yet told the observer.
-    settling: AtomicUsize,
+    settling: ActiveJobs,
     /// For the names and zones of the nodes.
     overviews: Arc<OverviewCell>,
     observer: Box<dyn CallObserver>,
@@ -66,7 +65,7 @@ impl Peers {
             unreachable: UnreachableNodes::default(),
             wall_clocks: WallClocks::default(),
             traffic: LinkTraffic::default(),
-            settling: AtomicUsize::new(0),
+            settling: ActiveJobs::default(),
             overviews: Arc::clone(overviews),
             observer: Box::new(observer),
         }
@@ -280,27 +279,18 @@ impl Peers {
 
     /// Whether the observer knows of every failed call that is no longer in flight.
     pub fn are_failures_settled(&self) -> bool {
-        self.settling.load(Ordering::SeqCst) == 0
+        self.settling.are_over()
     }
 
-    /// A worker calls this before it ends calls that have failed.
-    pub(crate) fn begin_settling(&self) -> Settling<'_> {
-        self.settling.fetch_add(1, Ordering::SeqCst);
-        Settling(&self.settling)
+    /// A worker calls this before it ends calls that have failed, and keeps the guard until the
+    /// observer has been told.
+    pub(crate) fn begin_settling(&self) -> ActiveJob<'_> {
+        self.settling.begin()
     }
 
     fn settle_all(&self, node: NodeId, failed: Vec<FailedCall>) {
         for failed in failed {
             self.settle(node, failed);
         }
-    }
-}
-
-/// Lasts until the observer has been told.
-pub(crate) struct Settling<'a>(&'a AtomicUsize);
-
-impl Drop for Settling<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

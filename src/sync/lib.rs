@@ -4,6 +4,7 @@
 //! old view any more. Nothing in here knows what the values mean.
 
 mod active_batches;
+mod active_jobs;
 pub mod atomic;
 mod change_counts;
 mod interest_flags;
@@ -15,6 +16,7 @@ mod slots;
 mod wake_flag;
 
 pub use active_batches::ActiveBatches;
+pub use active_jobs::{ActiveJob, ActiveJobs};
 pub use change_counts::{ChangeCounts, ChangeStamp};
 pub use interest_flags::InterestFlags;
 pub use locked::Locked;

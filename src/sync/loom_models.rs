@@ -3,7 +3,8 @@
 use crate::atomic::AtomicU32;
 use crate::atomic::Ordering::{Relaxed, Release};
 use crate::{
-    ActiveBatches, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet, WakeFlag,
+    ActiveBatches, ActiveJobs, ChangeCounts, InterestFlags, Published, SharedSlotSet, SlotSet,
+    WakeFlag,
 };
 use std::sync::Arc;
 use std::task::{Wake, Waker};
@@ -202,6 +203,26 @@ fn a_read_under_a_current_view_finds_no_write_of_a_later_one() {
                 let view = published.load();
                 let written_under = item.load(Relaxed);
                 assert!(!published.is_still_current(&view) || written_under <= **view);
+            },
+        );
+    });
+}
+
+#[test]
+fn work_that_is_gone_is_in_progress_or_done() {
+    loom::model(|| {
+        race(
+            (ActiveJobs::default(), loom::sync::Mutex::new(Some(1)), AtomicU32::new(0)),
+            |(jobs, work, result)| {
+                let _job = jobs.begin();
+                let taken = work.lock().unwrap().take().unwrap();
+                result.store(taken, Relaxed);
+            },
+            |(jobs, work, result)| {
+                let is_gone = work.lock().unwrap().is_none();
+                if is_gone && jobs.are_over() {
+                    assert_eq!(result.load(Relaxed), 1);
+                }
             },
         );
     });
