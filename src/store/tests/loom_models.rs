@@ -9,6 +9,7 @@ use crate::{FullWalk, StoreConfig};
 use loom::thread::{Builder, JoinHandle};
 use ringcached_protocol::item::{HashedKey, Key, Version};
 use ringcached_ring::KeyHash;
+use ringcached_sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 
 /// A store does not fit on the stack that loom gives a thread by default.
@@ -64,6 +65,27 @@ fn a_copy_of_a_retired_item_does_not_outlast_the_purge() {
         let reader = spawn(move || assert!(hot.get(&for_reader.store.shared, key, NOW).is_none()));
         assert_eq!(retirement.purge(&mut FullWalk::default()).items, 1);
         retirement.end_retirement();
+        reader.join().unwrap();
+    });
+}
+
+/// Loom does not see the words of a record, so a flag stands in for one that is changed in place.
+#[test]
+fn a_copy_is_not_current_once_a_write_has_been_seen() {
+    model(|cache, _| {
+        let hash = KeyHash::new(SEED, b"key");
+        let stamps = cache.store.shared.index.stamps();
+        let stamp = stamps.watch(hash);
+        let is_changed = Arc::new(AtomicBool::new(false));
+        let for_reader = (Arc::clone(&cache), Arc::clone(&is_changed));
+        let reader = spawn(move || {
+            let (cache, is_changed) = for_reader;
+            if is_changed.load(Ordering::Acquire) {
+                assert!(!cache.store.shared.index.stamps().is_current(hash, stamp));
+            }
+        });
+        stamps.invalidate(hash);
+        is_changed.store(true, Ordering::Relaxed);
         reader.join().unwrap();
     });
 }
