@@ -1,7 +1,10 @@
 //! How threads share values: behind a lock that survives a panic ([`Locked`]), or as an immutable
 //! value that is replaced as a whole and read without a lock ([`Published`]). [`ChangeCounts`] tell
 //! them whether their copies of values are still good, and [`ActiveBatches`] when nobody uses an
-//! old view any more. Nothing in here knows what the values mean.
+//! old view any more. [`ActiveJobs`] tell them when work is finished, and [`InterestFlags`] and
+//! [`WakeFlag`] when another thread has to hear of it.
+//!
+//! Nothing in here knows what the values mean.
 
 mod active_batches;
 mod active_jobs;
