@@ -42,7 +42,8 @@ struct PendingWork {
 }
 
 impl<'a> RequestBatch<'a> {
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call costs 1 % of a lone `get`")]
+    #[inline(always)]
     pub(super) fn new(client: ClientContext<'a>) -> Self {
         let accounting = client.accounting();
         let worker = client.worker();

@@ -265,7 +265,8 @@ impl InputState {
 
     /// Ends a batch with these requests. If it has to wait, its replies are held back, and so is
     /// what the connection was to do `next`.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "a call costs 1 % of a lone `get`")]
+    #[inline(always)]
     fn end_batch(
         &mut self,
         batch: RequestBatch<'_>,
