@@ -166,10 +166,9 @@ impl Peer {
         call.map_or(Ok(()), |call| Err(unsent(call)))
     }
 
-    /// Sends a message without a reply. It is lost if there is no link or no room.
-    pub(crate) fn send(&self, write: impl FnOnce(&mut Vec<u8>)) {
-        let link = self.lock_first().link.clone();
-        _ = link.map(|link| link.send(write));
+    /// The link for cluster messages.
+    pub(crate) fn first_link(&self) -> Option<Arc<Link>> {
+        self.lock_first().link.clone()
     }
 
     /// Whether the node has sent no reply on this lane for `ms` milliseconds. A node that answers

@@ -221,9 +221,21 @@ impl Peers {
 
     /// Sends a node a message without a reply. It is lost if there is no link, or no room on it.
     pub fn tell(&self, node: NodeId, message: &Message<'_>) {
-        if let Some(peer) = self.get(node) {
-            peer.send(|frame| message.encode(frame));
+        if let Some(link) = self.first_link(node) {
+            _ = link.send(|frame| message.encode(frame));
         }
+    }
+
+    /// Like [`Self::tell`], for news that can wait for the next packet. Leases are renewed on the same
+    /// link, so there is one in every eighth of their term.
+    pub fn piggyback(&self, node: NodeId, message: &Message<'_>) {
+        if let Some(link) = self.first_link(node) {
+            _ = link.piggyback(|frame| message.encode(frame));
+        }
+    }
+
+    fn first_link(&self, node: NodeId) -> Option<Arc<Link>> {
+        self.get(node)?.first_link()
     }
 
     /// Sends a call to each of these nodes on the first lane. `message` makes the message for a call

@@ -189,7 +189,7 @@ impl ControlNotice {
             }
             Self::Refill(ref hashes) => peers.tell(to, &Message::Refill(RecentReads { hashes })),
             Self::RecentReads(ref hashes) => {
-                peers.tell(to, &Message::RecentReads(RecentReads { hashes }));
+                peers.piggyback(to, &Message::RecentReads(RecentReads { hashes }));
             }
             Self::SyncDone {
                 announced,

@@ -14,7 +14,7 @@ use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use ringcached_wire::{FRAME_PREFIX_BYTES, knows_message};
 use std::net::SocketAddr;
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use std::{fmt, mem};
 use tokio::sync::Notify;
@@ -24,6 +24,9 @@ const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum bytes that a link holds back until it sends something else, or until the next tick.
 const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
+
+/// Piggybacked frames leave by themselves once they nearly fill a packet.
+const PIGGYBACKED_BYTES_HIGH: usize = 1100;
 
 /// A connection to another node. A link that has ended is never reused: the next connection to that
 /// node is a new link.
@@ -47,6 +50,8 @@ pub struct Link {
 #[derive(Default)]
 struct Outbox {
     bytes: Vec<u8>,
+    /// Those of the bytes that are not worth a packet of their own.
+    piggybacked: usize,
     /// Bytes that were taken from the outbox and are being sent.
     sending: usize,
     /// Whether the sending task has been notified of the waiting bytes.
@@ -200,8 +205,9 @@ impl Link {
     /// When the outbox is full, when the link has ended, or when the peer would refuse a frame: it
     /// is too long, or a message that its version does not know. Nothing is sent then.
     pub fn send(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
-        self.append(write)?;
-        self.flush();
+        let mut outbox = self.outbox.locked();
+        self.append(&mut outbox, write)?;
+        self.announce(outbox);
         Ok(())
     }
 
@@ -211,8 +217,26 @@ impl Link {
     /// # Errors
     /// As [`Link::send`].
     pub fn send_deferred(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
-        if self.append(write)? >= OUTBOX_LATER_BYTES_MAX {
-            self.flush();
+        let mut outbox = self.outbox.locked();
+        if self.append(&mut outbox, write)? >= OUTBOX_LATER_BYTES_MAX {
+            self.announce(outbox);
+        }
+        Ok(())
+    }
+
+    /// Appends frames that can wait for a packet that is sent anyway, or until they fill one. Unlike
+    /// deferred frames, they are no reason for [`Link::flush`] to send anything.
+    ///
+    /// # Errors
+    /// As [`Link::send`].
+    pub fn piggyback(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
+        let mut outbox = self.outbox.locked();
+        let before = outbox.bytes.len();
+        let waiting = self.append(&mut outbox, write)?;
+        if waiting < PIGGYBACKED_BYTES_HIGH {
+            outbox.piggybacked += waiting - before;
+        } else {
+            self.announce(outbox);
         }
         Ok(())
     }
@@ -242,18 +266,26 @@ impl Link {
         Ok(())
     }
 
-    /// Sends all frames that wait in the outbox.
+    /// Sends the frames that wait in the outbox, unless all of them are piggybacked.
     pub fn flush(&self) {
-        let mut outbox = self.outbox.locked();
-        if !outbox.bytes.is_empty() && !std::mem::replace(&mut outbox.announced, true) {
+        self.announce(self.outbox.locked());
+    }
+
+    fn announce(&self, mut outbox: MutexGuard<'_, Outbox>) {
+        if outbox.bytes.len() > outbox.piggybacked
+            && !std::mem::replace(&mut outbox.announced, true)
+        {
             drop(outbox);
             (self.on_ready)();
         }
     }
 
     /// Appends frames to the outbox and returns how many bytes wait there.
-    fn append(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<usize, SendRefused> {
-        let mut outbox = self.outbox.locked();
+    fn append(
+        &self,
+        outbox: &mut Outbox,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<usize, SendRefused> {
         let before = outbox.bytes.len();
         if self.is_ended() || outbox.len() >= self.outbox_bytes_max {
             return Err(SendRefused);
@@ -289,6 +321,7 @@ impl Link {
     pub fn take_outgoing(&self) -> Vec<u8> {
         let mut outbox = self.outbox.locked();
         outbox.announced = false;
+        outbox.piggybacked = 0;
         mem::take(&mut outbox.bytes)
     }
 
@@ -347,6 +380,7 @@ impl Link {
         mem::swap(&mut outbox.bytes, sent);
         outbox.sending = sent.len();
         outbox.announced = false;
+        outbox.piggybacked = 0;
     }
 }
 
@@ -412,6 +446,27 @@ mod tests {
         // Many bytes are sent without waiting.
         link.send_deferred(frame(OUTBOX_LATER_BYTES_MAX)).unwrap();
         assert_eq!(woken(), 3);
+    }
+
+    #[test]
+    fn piggybacked_frames_leave_with_any_other_or_once_they_fill_a_packet() {
+        let (link, wakes) = link(1 << 20);
+        let woken = || wakes.load(Ordering::Relaxed);
+        link.piggyback(frame(96)).unwrap();
+        link.flush();
+        assert_eq!(woken(), 0);
+        link.send_deferred(frame(6)).unwrap();
+        link.flush();
+        assert_eq!((woken(), link.take_outgoing().len()), (1, 110));
+
+        for _ in 0..PIGGYBACKED_BYTES_HIGH / 100 {
+            assert_eq!(woken(), 1);
+            link.piggyback(frame(96)).unwrap();
+        }
+        assert_eq!(woken(), 2);
+        link.swap_outgoing(&mut Vec::new());
+        link.send(frame(6)).unwrap();
+        assert_eq!(woken(), 3, "frames that have left hold nothing back");
     }
 
     #[test]

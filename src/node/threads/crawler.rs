@@ -111,7 +111,7 @@ impl Crawler {
             find_large_keys(&self.statistics, now);
         }
         for (node, batch) in self.forecaster.round(now) {
-            self.peers.tell(node, &Message::SampledAccesses(batch.to_message()));
+            self.peers.piggyback(node, &Message::SampledAccesses(batch.to_message()));
         }
     }
 
