@@ -42,7 +42,7 @@ struct PendingWork {
 }
 
 impl<'a> RequestBatch<'a> {
-    #[expect(clippy::inline_always, reason = "a call costs 1 % of a lone `get`")]
+    #[expect(clippy::inline_always, reason = "every batch passes through it")]
     #[inline(always)]
     pub(super) fn new(client: ClientContext<'a>) -> Self {
         let accounting = client.accounting();

@@ -265,7 +265,7 @@ impl InputState {
 
     /// Ends a batch with these requests. If it has to wait, its replies are held back, and so is
     /// what the connection was to do `next`.
-    #[expect(clippy::inline_always, reason = "a call costs 1 % of a lone `get`")]
+    #[expect(clippy::inline_always, reason = "every batch passes through it")]
     #[inline(always)]
     fn end_batch(
         &mut self,
