@@ -155,12 +155,12 @@ fn an_interested_reader_finds_a_change_or_hears_of_it() {
 }
 
 #[derive(Default)]
-struct Task {
+struct WokenTask {
     wakes: AtomicU32,
     work_taken: AtomicU32,
 }
 
-impl Wake for Task {
+impl Wake for WokenTask {
     fn wake(self: Arc<Self>) {
         self.wakes.fetch_add(1, Relaxed);
     }
@@ -170,7 +170,7 @@ impl Wake for Task {
 fn a_task_takes_all_work_or_is_woken() {
     loom::model(|| {
         let state = race(
-            (WakeFlag::default(), AtomicU32::new(0), Arc::new(Task::default())),
+            (WakeFlag::default(), AtomicU32::new(0), Arc::new(WokenTask::default())),
             |(flag, work, _)| {
                 for number in 1..=2 {
                     work.store(number, Relaxed);
