@@ -29,8 +29,8 @@ pub enum CallOutcome {
     Lost,
     /// The other node is down.
     PeerDown,
-    /// An invalidation did not arrive, and is no longer needed: the node's read lease is over.
-    ReadLeaseOver,
+    /// An invalidation did not arrive, and is no longer needed: the lease for its mirrors is over.
+    LeaseOver,
 }
 
 impl CallOutcome {
@@ -111,8 +111,8 @@ enum CallState {
 impl CallState {
     /// Whether the call has done what is needed. Nothing is needed of a node that is down.
     fn is_met(&self) -> bool {
-        use CallOutcome::{Accepted, PeerDown, ReadLeaseOver};
-        matches!(self, Self::Answered(Accepted | PeerDown | ReadLeaseOver))
+        use CallOutcome::{Accepted, LeaseOver, PeerDown};
+        matches!(self, Self::Answered(Accepted | PeerDown | LeaseOver))
     }
 }
 

@@ -294,6 +294,26 @@ impl Peer {
         calls.into_iter().map(|call| self.fail(call, CallOutcome::PeerDown)).collect()
     }
 
+    /// Stops waiting for all invalidations, if one has been in flight since this time and `end_lease`
+    /// succeeds. That is called after they are listed, so it only has to cover what has been sent by then.
+    pub fn give_up_invalidations(&self, since: Timestamp, end_lease: impl FnOnce() -> bool) {
+        let mut listed = Vec::new();
+        let mut is_any_late = false;
+        let has_calls = |link: &&PeerLink| link.waiting_since_ms.load(Ordering::Relaxed) < u64::MAX;
+        for link in self.links.iter().filter(has_calls) {
+            for call in lock(link).calls.iter().filter(|call| call.is_awaited_invalidation()) {
+                is_any_late |= started_ms(call) <= since.unix_ms();
+                listed.push(call.waiter.clone());
+            }
+        }
+        // The calls stay in flight, so that the node still counts as silent.
+        if is_any_late && end_lease() {
+            for (completion, number) in listed {
+                completion.answer(number, CallOutcome::LeaseOver);
+            }
+        }
+    }
+
     /// Ends and counts a call that was sent in vain.
     fn fail(&self, call: Call, outcome: CallOutcome) -> FailedCall {
         self.failed_calls.fetch_add(1, Ordering::Relaxed);
@@ -442,7 +462,7 @@ pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
     };
     let is_awaited = !call.keys.is_empty() && !call.is_optional;
     let later = match outcome {
-        _ if !call.holdings.is_empty() => CallOutcome::ReadLeaseOver,
+        _ if !call.holdings.is_empty() => CallOutcome::LeaseOver,
         CallOutcome::PeerDown if !call.keys.is_empty() => CallOutcome::PeerDown,
         outcome => {
             call.end(outcome);

@@ -41,6 +41,11 @@ impl Call {
         }
     }
 
+    pub(crate) fn is_awaited_invalidation(&self) -> bool {
+        let (completion, number) = &self.waiter;
+        !self.holdings.is_empty() && completion.is_open(*number)
+    }
+
     /// Reports the outcome to the batch that waits for it.
     pub fn end(&self, outcome: CallOutcome) {
         let (completion, number) = &self.waiter;
@@ -110,14 +115,17 @@ impl CallTable {
         if u32::from(*uses) == number >> 16 { call.as_ref() } else { None }
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Call> {
+        self.entries.iter().flat_map(|entry| &entry.call)
+    }
+
     /// Removes all calls past their deadline.
     pub(crate) fn overdue(&mut self, now: Timestamp) -> Vec<Call> {
         if self.next_deadline.is_none_or(|next| now < next) {
             return Vec::new();
         }
         let overdue = self.take(|call| call.deadline <= now);
-        let deadlines = self.entries.iter().flat_map(|entry| &entry.call).map(|call| call.deadline);
-        self.next_deadline = deadlines.min();
+        self.next_deadline = self.iter().map(|call| call.deadline).min();
         overdue
     }
 

@@ -84,15 +84,20 @@ pub(crate) fn takeover(
         parts.config.read_from,
         config.detection_time,
     );
-    let read_leases = ReadLeases::new(&parts.readers, &parts.repairs, parts.config.write_ack);
-    let failover = HeldBackSlots::new(
+    let read_leases = ReadLeases::new(
+        &parts.readers,
+        &parts.repairs,
+        parts.config.write_ack,
+        config.detection_time,
+    );
+    let held_back = HeldBackSlots::new(
         router,
         &parts.authority,
         &parts.store,
         &parts.clock,
         &control.failovers,
     );
-    Takeover::new(leases, read_leases, failover, router, &parts.peers, &parts.work, &parts.clock)
+    Takeover::new(leases, read_leases, held_back, router, &parts.peers, &parts.work, &parts.clock)
 }
 
 pub(crate) fn peer_syncs(

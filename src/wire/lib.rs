@@ -42,7 +42,7 @@ pub use outbox::{
     HandOverOutbox, KeyChange, OUTBOX_ENTRIES_MAX, OUTBOX_TARGETS_MAX, OutboxEntries, OutboxEntry,
     OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
 };
-pub use request::{ForwardedRequest, MirrorRequest, MirrorTerms, Reply};
+pub use request::{ForwardedRequest, MirrorLease, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
 pub use sync::{ListedItem, PrefixFlush, SYNC_ENTRIES_MAX};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -33,13 +33,24 @@ pub struct MirrorRequest {
 }
 
 /// The terms on which an item may be mirrored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct MirrorTerms {
     /// The item's version.
     pub version: u64,
     /// For how long the sender [invalidates](super::Invalidate) the mirror before it acknowledges a
     /// change. Only the primary gives a term, and only a holder of its read lease may rely on it.
     pub term_ms: u32,
+    /// The sender's mirror lease for the receiver. The term only holds while that lasts.
+    pub lease: MirrorLease,
+}
+
+/// Grants or renews the lease that covers all of a node's mirrors from one primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct MirrorLease {
+    /// It changes when the primary stops invalidating the mirrors that it has given out so far.
+    pub number: u32,
+    /// How long the lease lasts, from when the request was sent.
+    pub duration_ms: u32,
 }
 
 /// The reply to a forwarded request. `V` is a value, or the place where one is kept.

@@ -91,6 +91,7 @@ impl Takeover {
     /// its items, so a takeover needs all of them back.
     pub(crate) fn advance_read_leases(&mut self, now: Timestamp, out: &mut EffectQueue) {
         self.read_leases.advance(now, out);
+        self.read_leases.end_lapsed_mirror_leases(&self.peers, now);
         if !self.held_back.is_idle() {
             self.read_leases.revoke_all(now, out);
         }

@@ -7,17 +7,24 @@
 
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
+use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Readers, Repairs, WriteAck};
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A stalled node delays the writes of its mirrors for one mirror lease, and a node forwards a read to
+/// each primary that often. So it should be short, but still many round trips long.
+const MIRROR_LEASES_PER_TERM: u32 = 12;
 
 /// Grants and revokes read leases. Belongs to the control thread.
 pub(crate) struct ReadLeases {
     readers: Arc<Readers>,
     repairs: Arc<Repairs>,
     write_ack: WriteAck,
+    mirror_lease: Duration,
     granted: BTreeMap<NodeId, ReadGrant>,
 }
 
@@ -27,11 +34,17 @@ struct ReadGrant {
 }
 
 impl ReadLeases {
-    pub(crate) fn new(readers: &Arc<Readers>, repairs: &Arc<Repairs>, write_ack: WriteAck) -> Self {
+    pub(crate) fn new(
+        readers: &Arc<Readers>,
+        repairs: &Arc<Repairs>,
+        write_ack: WriteAck,
+        term: Duration,
+    ) -> Self {
         Self {
             readers: Arc::clone(readers),
             repairs: Arc::clone(repairs),
             write_ack,
+            mirror_lease: term / MIRROR_LEASES_PER_TERM,
             granted: BTreeMap::new(),
         }
     }
@@ -42,7 +55,7 @@ impl ReadLeases {
             return false;
         }
         let grant = self.granted.entry(node).or_insert_with(|| {
-            self.readers.add(node);
+            self.readers.add(node, self.mirror_lease.as_millis() as u32);
             ReadGrant { until, revocation: None }
         });
         if grant.revocation.is_none() {
@@ -74,6 +87,16 @@ impl ReadLeases {
             if let Some(grant) = self.granted.get_mut(&node) {
                 grant.revoke(node, now, out);
             }
+        }
+    }
+
+    /// Lets the writes go on that only wait for the mirrors of a node whose mirror lease has lapsed.
+    /// A node that is merely idle gets some time to answer, because it would lose its mirrors.
+    pub(crate) fn end_lapsed_mirror_leases(&self, peers: &Peers, now: Timestamp) {
+        for peer in peers.all() {
+            peer.give_up_invalidations(now - self.mirror_lease / 3, || {
+                self.readers.try_end_mirror_lease(peer.node, now)
+            });
         }
     }
 

@@ -23,7 +23,7 @@ use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Key, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{Store, StoredItem};
-use ringcached_wire::{Invalidate, Message, Replicate};
+use ringcached_wire::{Invalidate, Message, MirrorTerms, Replicate};
 use std::sync::Arc;
 
 /// Decides who has to hear of a write, sends that, and settles the calls that fail.
@@ -119,8 +119,8 @@ impl Replicator {
         now: Timestamp,
     ) -> u64 {
         let mut count = 0;
-        self.holders.of(hash, now, |node, holding| {
-            if self.readers.contains(node) {
+        self.holders.of(hash, now, |node, lease, holding| {
+            if self.readers.may_use_mirrors(node, lease) {
                 batch.add_invalidation(node, holding);
                 count += 1;
             }
@@ -128,9 +128,12 @@ impl Replicator {
         count
     }
 
-    /// See [`MirrorHolders::add`].
-    pub(crate) fn add_holder(&self, hash: KeyHash, node: NodeId, now: Timestamp) -> u32 {
-        self.holders.add(hash, node, now)
+    /// Promises a node to tell it of the changes of a key. The caller adds the item's version.
+    pub(crate) fn add_holder(&self, hash: KeyHash, node: NodeId, now: Timestamp) -> MirrorTerms {
+        let Some(lease) = self.readers.renew_mirror_lease(node, now) else {
+            return MirrorTerms::default();
+        };
+        MirrorTerms { version: 0, term_ms: self.holders.add(hash, node, lease.number, now), lease }
     }
 
     /// Journals a write, if an absent node may have an older value.

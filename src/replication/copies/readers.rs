@@ -3,19 +3,27 @@
 //! its lease.
 
 use ringcached_calls::HeldCall;
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
+use ringcached_wire::MirrorLease;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+
+use crate::mirrors::lease::GrantedMirrorLease;
 
 /// The holders of read leases. The control thread adds and removes them, and all workers look.
 #[derive(Debug, Default)]
 pub struct Readers {
-    nodes: Published<BTreeMap<NodeId, Arc<WaitingWrites>>>,
+    nodes: Published<BTreeMap<NodeId, Arc<Reader>>>,
 }
 
-/// The writes that could not be passed on to one reader. None once its lease is over.
-type WaitingWrites = Mutex<Option<Vec<HeldCall>>>;
+#[derive(Debug)]
+struct Reader {
+    /// The writes that could not be passed on to it. None once its read lease is over.
+    waiting: Mutex<Option<Vec<HeldCall>>>,
+    mirror_lease: GrantedMirrorLease,
+}
 
 impl Readers {
     /// Whether a node has a read lease from this one.
@@ -29,24 +37,42 @@ impl Readers {
         self.nodes.load().keys().any(|&node| matches(node))
     }
 
-    /// Call it before the node learns of its lease.
-    pub fn add(&self, node: NodeId) {
-        self.nodes.update(|nodes| {
-            _ = nodes.entry(node).or_insert_with(|| Arc::new(Some(Vec::new()).into()));
-        });
+    /// Call it before the node learns of its read lease.
+    pub fn add(&self, node: NodeId, mirror_lease_ms: u32) {
+        let reader = || Reader {
+            waiting: Some(Vec::new()).into(),
+            mirror_lease: GrantedMirrorLease::new(mirror_lease_ms),
+        };
+        self.nodes.update(|nodes| _ = nodes.entry(node).or_insert_with(|| Arc::new(reader())));
+    }
+
+    /// Only a node with a read lease gets a mirror lease.
+    pub(crate) fn renew_mirror_lease(&self, node: NodeId, now: Timestamp) -> Option<MirrorLease> {
+        Some(self.nodes.load().get(&node)?.mirror_lease.renew(now))
+    }
+
+    /// Whether a node may answer from the mirrors that it got under the lease with this number.
+    pub(crate) fn may_use_mirrors(&self, node: NodeId, lease: u32) -> bool {
+        self.nodes.load().get(&node).is_some_and(|reader| !reader.mirror_lease.has_ended(lease))
+    }
+
+    /// Ends a node's mirror lease if it has lapsed. Returns whether the invalidations that have been
+    /// sent to it so far are no longer needed.
+    pub fn try_end_mirror_lease(&self, node: NodeId, now: Timestamp) -> bool {
+        self.nodes.load().get(&node).is_none_or(|reader| reader.mirror_lease.try_end(now))
     }
 
     /// Records that a node's lease is over, and ends the calls that have waited for that.
     pub fn remove(&self, node: NodeId) {
-        let waiting = self.nodes.update(|nodes| nodes.remove(&node));
-        let calls = waiting.and_then(|waiting| waiting.locked().take());
+        let reader = self.nodes.update(|nodes| nodes.remove(&node));
+        let calls = reader.and_then(|reader| reader.waiting.locked().take());
         calls.into_iter().flatten().for_each(HeldCall::end);
     }
 
     /// Ends a call as soon as a node has no lease, which may be now.
     pub fn end_with_lease(&self, node: NodeId, call: HeldCall) {
-        if let Some(waiting) = self.nodes.load().get(&node)
-            && let Some(calls) = &mut *waiting.locked()
+        if let Some(reader) = self.nodes.load().get(&node)
+            && let Some(calls) = &mut *reader.waiting.locked()
         {
             return calls.push(call);
         }
@@ -56,11 +82,11 @@ impl Readers {
     /// The nodes for the end of whose lease a write is waiting.
     #[must_use]
     pub fn awaited(&self) -> Vec<NodeId> {
-        let has_calls = |waiting: &WaitingWrites| {
-            waiting.locked().as_ref().is_some_and(|calls| !calls.is_empty())
+        let has_calls = |reader: &Reader| {
+            reader.waiting.locked().as_ref().is_some_and(|calls| !calls.is_empty())
         };
         let nodes = self.nodes.load();
-        nodes.iter().filter(|(_, waiting)| has_calls(waiting)).map(|(&node, _)| node).collect()
+        nodes.iter().filter(|(_, reader)| has_calls(reader)).map(|(&node, _)| node).collect()
     }
 }
 
@@ -73,8 +99,8 @@ mod tests {
     fn a_write_waits_only_for_the_lease_of_the_node_that_it_has_missed() {
         let readers = Readers::default();
         let [first, second] = [1, 2].map(NodeId);
-        readers.add(first);
-        readers.add(second);
+        readers.add(first, 100);
+        readers.add(second, 100);
         let writes = [1, 2, 3].map(|node| {
             let completion = Arc::new(Completion::for_all(1));
             readers.end_with_lease(
@@ -84,7 +110,7 @@ mod tests {
             completion
         });
         let ended = || writes.each_ref().map(|write| write.is_complete());
-        readers.add(first);
+        readers.add(first, 100);
         assert_eq!((ended(), readers.awaited()), ([false, false, true], vec![first, second]));
         readers.remove(first);
         assert_eq!((ended(), readers.awaited()), ([true, false, true], vec![second]));

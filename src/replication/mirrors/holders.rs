@@ -43,6 +43,8 @@ struct Holder {
     /// The term is over when this second is.
     until_s: u32,
     serial: u32,
+    /// The number of the mirror lease that covers it.
+    lease: u32,
 }
 
 impl Default for MirrorHolders {
@@ -62,7 +64,7 @@ impl MirrorHolders {
     ///
     /// Nodes do not report the mirrors that they evict, so only time frees room. Terms shrink as the
     /// room fills up, and the hottest keys still get one when many others are asked for.
-    pub(crate) fn add(&self, hash: KeyHash, node: NodeId, now: Timestamp) -> u32 {
+    pub(crate) fn add(&self, hash: KeyHash, node: NodeId, lease: u32, now: Timestamp) -> u32 {
         let count_max = self.count_max.load(Ordering::Relaxed) as u64;
         let room = count_max.saturating_sub(self.count.load(Ordering::Relaxed) as u64);
         let term_ms = TERM_MS_MAX * room / count_max.max(1);
@@ -75,24 +77,34 @@ impl MirrorHolders {
         let until_s = now.after_ms(term_ms + 1).unix_s();
         let holders = shard.keys.entry(hash).or_default();
         if let Some(holder) = holders.iter_mut().find(|holder| holder.node == node) {
-            *holder = Holder { node, until_s: until_s.max(holder.until_s), serial };
+            *holder = Holder {
+                node,
+                until_s: until_s.max(holder.until_s),
+                serial,
+                lease: lease.max(holder.lease),
+            };
         } else {
-            holders.push(Holder { node, until_s, serial });
+            holders.push(Holder { node, until_s, serial, lease });
             self.count.fetch_add(1, Ordering::Relaxed);
         }
         term_ms as u32
     }
 
-    /// Shows the mirrors of a key.
+    /// Shows the mirrors of a key, each with its node and the number of its lease.
     ///
     /// They stay listed until their nodes have [dropped](Self::remove) them. Otherwise a second write
     /// could be acknowledged while the invalidation for the first one is still on its way.
     #[inline]
-    pub(crate) fn of(&self, hash: KeyHash, now: Timestamp, mut visit: impl FnMut(NodeId, Holding)) {
+    pub(crate) fn of(
+        &self,
+        hash: KeyHash,
+        now: Timestamp,
+        mut visit: impl FnMut(NodeId, u32, Holding),
+    ) {
         let shard = self.shard(hash);
         let holders = shard.keys.get(&hash).into_iter().flatten();
         for holder in holders.filter(|holder| holder.until_s >= now.unix_s()) {
-            visit(holder.node, Holding { hash, serial: holder.serial });
+            visit(holder.node, holder.lease, Holding { hash, serial: holder.serial });
         }
     }
 
@@ -154,7 +166,7 @@ const TERM_MS_MAX: u64 = 30_000;
 const SWEEP_MS: u64 = 4096;
 
 /// The memory of one holder, in a table that is half full.
-const HOLDER_BYTES: u64 = 80;
+const HOLDER_BYTES: u64 = 96;
 
 #[cfg(test)]
 mod tests {
@@ -172,14 +184,14 @@ mod tests {
 
     fn holdings(holders: &MirrorHolders, now: Timestamp) -> Vec<Holding> {
         let mut found = Vec::new();
-        holders.of(KEY, now, |_, holding| found.push(holding));
+        holders.of(KEY, now, |_, _, holding| found.push(holding));
         found
     }
 
     #[test]
     fn a_mirror_is_listed_until_it_is_invalidated() {
         let holders = with_room(10);
-        holders.add(KEY, NODE, NOW);
+        holders.add(KEY, NODE, 0, NOW);
         let first = holdings(&holders, NOW);
         assert_eq!(holdings(&holders, NOW), first, "a second write finds it too");
         holders.remove(first[0]);
@@ -189,9 +201,9 @@ mod tests {
     #[test]
     fn a_late_acknowledgement_does_not_remove_a_newer_mirror() {
         let holders = with_room(10);
-        holders.add(KEY, NODE, NOW);
+        holders.add(KEY, NODE, 0, NOW);
         let invalidated = holdings(&holders, NOW)[0];
-        holders.add(KEY, NODE, NOW);
+        holders.add(KEY, NODE, 0, NOW);
         holders.remove(invalidated);
         assert_eq!(holdings(&holders, NOW).len(), 1);
     }
@@ -199,7 +211,7 @@ mod tests {
     #[test]
     fn a_mirror_is_listed_for_its_whole_term_and_then_swept() {
         let holders = with_room(10);
-        let end = NOW.after_ms(holders.add(KEY, NODE, NOW).into());
+        let end = NOW.after_ms(holders.add(KEY, NODE, 0, NOW).into());
         holders.sweep(end);
         assert_eq!(holdings(&holders, end).len(), 1);
         assert_eq!(holdings(&holders, end.after_ms(1000)), []);
@@ -210,7 +222,7 @@ mod tests {
     #[test]
     fn terms_shrink_as_the_room_fills_up() {
         let holders = with_room(3);
-        let terms = [1, 2, 3, 4].map(|key| holders.add(KeyHash(key), NODE, NOW));
+        let terms = [1, 2, 3, 4].map(|key| holders.add(KeyHash(key), NODE, 0, NOW));
         assert_eq!(terms, [30_000, 20_000, 10_000, 0]);
         assert_eq!(holders.bytes(), 3 * HOLDER_BYTES);
     }

@@ -1,6 +1,7 @@
 //! One mirrored item, and the fetch that makes or renews it.
 
 use super::credit::MirrorCredit;
+use super::lease::{HeldMirrorLease, HeldMirrorLeases};
 use super::table::Residency;
 use bytes::Bytes;
 use ringcached_calls::Value;
@@ -30,8 +31,8 @@ pub struct Mirror {
     cas: u64,
     version: Version,
     expiry: Expiry,
-    /// The node that announces changes of the item until `term_end`.
-    source: NodeId,
+    /// Under this lease, changes of the item are announced until `term_end`. None without a term.
+    lease: Option<Arc<HeldMirrorLease>>,
     term_end: Timestamp,
     stamp: ChangeStamp,
     credit: MirrorCredit,
@@ -109,7 +110,7 @@ impl Mirror {
     /// present one of the key.
     #[inline]
     pub(super) fn is_current(&self, primary: NodeId, stamp: ChangeStamp, now: Timestamp) -> bool {
-        self.source == primary
+        self.lease.as_ref().is_some_and(|lease| lease.holds(primary, now))
             && self.stamp == stamp
             && now < self.term_end
             && self.expiry.is_unexpired_on_all_nodes(now)
@@ -150,7 +151,7 @@ impl MirrorFetch {
         let now = access.now;
         let credit = held.as_ref().map_or(MirrorCredit::FIRST, |held| {
             let credit = held.credit.after_reads(held.reads.load(Ordering::Relaxed));
-            if now < held.term_end { credit.after_change() } else { credit }
+            if now < held.term_end && held.stamp != stamp { credit.after_change() } else { credit }
         });
         let wants_term = access.has_read_lease && credit.pays_for_invalidations();
         Self { held, is_disproved: Cell::new(false), stamp, began: now, credit, wants_term }
@@ -184,6 +185,7 @@ impl MirrorFetch {
         &self,
         key: Key<'_>,
         item: &FetchedItem<'_>,
+        leases: &HeldMirrorLeases,
         store: &WorkerStore,
     ) -> Mirror {
         let version = Version(item.terms.version);
@@ -214,7 +216,8 @@ impl MirrorFetch {
                 Ttl::Forever => Expiry::Never,
                 Ttl::Seconds(seconds) => Expiry::after(seconds, self.began),
             },
-            source: item.source,
+            lease: (item.terms.term_ms > 0)
+                .then(|| leases.renew(item.source, item.terms.lease, self.began)),
             term_end: self.began.after_ms(item.terms.term_ms.into()),
             stamp: self.stamp,
             credit,

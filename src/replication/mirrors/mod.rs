@@ -9,6 +9,7 @@
 mod credit;
 pub(crate) mod holders;
 pub(crate) mod hot;
+pub(crate) mod lease;
 pub(crate) mod mirror;
 mod sightings;
 mod table;
@@ -16,6 +17,7 @@ mod table;
 mod tests;
 
 use hot::MirrorHit;
+use lease::HeldMirrorLeases;
 use mirror::{FetchedItem, MIRROR_BYTES, Mirror, MirrorFetch};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
@@ -40,6 +42,7 @@ struct MirrorTables {
     items: MirrorTable,
     sightings: Sightings,
     changes: ChangeCounts,
+    leases: HeldMirrorLeases,
     /// The size of `sightings`. `changes` has twice as many buckets.
     places: usize,
 }
@@ -87,7 +90,7 @@ impl Mirrors {
     ) {
         let Some(tables) = self.tables.get() else { return };
         tables.sightings.forget(key.hash);
-        tables.items.insert(key.hash, fetch.to_mirror(key.key, item, store));
+        tables.items.insert(key.hash, fetch.to_mirror(key.key, item, &tables.leases, store));
     }
 
     /// Removes the mirror of a key that has no item any more, or none that may be mirrored.
@@ -109,6 +112,7 @@ impl Mirrors {
     pub fn invalidate_all(&self) {
         if let Some(tables) = self.tables.get() {
             tables.changes.invalidate_all();
+            tables.leases.clear();
         }
     }
 
@@ -140,6 +144,7 @@ impl MirrorTables {
             items: MirrorTable::new(bytes),
             sightings: Sightings::new(places),
             changes: ChangeCounts::new(2 * places),
+            leases: HeldMirrorLeases::default(),
             places,
         };
         tables.items.set_capacity(tables.capacity(store));

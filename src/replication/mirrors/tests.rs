@@ -4,7 +4,7 @@ use bytes::Bytes;
 use ringcached_calls::Value;
 use ringcached_protocol::item::{ItemFacts, Key, Ttl, Version};
 use ringcached_store::StoreConfig;
-use ringcached_wire::MirrorTerms;
+use ringcached_wire::{MirrorLease, MirrorTerms};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -93,7 +93,8 @@ impl Scene {
             value_len: value.len(),
             footprint: 0,
         };
-        let terms = MirrorTerms { version: Version::start_of(NOW).0, term_ms: TERM_MS };
+        let lease = MirrorLease { number: 0, duration_ms: 2 * TERM_MS };
+        let terms = MirrorTerms { version: Version::start_of(NOW).0, term_ms: TERM_MS, lease };
         let item = FetchedItem { source: PRIMARY, facts, terms, value };
         self.mirrors.keep(key, fetch, &item, &self.store);
     }

@@ -227,16 +227,16 @@ impl<'a> ReplyBuilder<'a> {
     ) -> Reply<()> {
         let replicator = &self.worker.replicator;
         // The caller has to be listed before the item is read.
-        let term_ms = if mirror.wants_term && self.role == Role::Primary {
+        let terms = if mirror.wants_term && self.role == Role::Primary {
             replicator.add_holder(request.key.hash, caller, self.worker.now())
         } else {
-            0
+            MirrorTerms::default()
         };
         let mut hit = None;
         let position = self.replies.len();
         let executed =
             self.executor.execute(self.role, request, Some(placed), None, |&response, item| {
-                let terms = MirrorTerms { version: item.meta().version.0, term_ms };
+                let terms = MirrorTerms { version: item.meta().version.0, ..terms };
                 let has_changed = terms.version != mirror.version;
                 let reply = Reply::ForMirror(response, has_changed.then_some(()), terms);
                 if has_changed {

@@ -4,8 +4,8 @@ use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
     ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate, KeepJournal,
-    KeyChange, LeaseRequest, Message, MirrorRequest, MirrorTerms, NamespacesNotice, OutboxEntries,
-    OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
+    KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms, NamespacesNotice,
+    OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
     REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
     SampledAccesses, SyncAnswer, SyncDone, TargetProgress, append_frame,
 };
@@ -201,7 +201,8 @@ fn golden_mirrors() -> Vec<(Message<'static>, &'static str)> {
     let mirror = Some(MirrorRequest { version: 300, wants_term: true });
     let read = ForwardedRequest { mirror, ..request(Op::Get(Get::default()), Wanted::VALUE) };
     let Reply::Done(response, value) = hit(b"v") else { unreachable!() };
-    let terms = MirrorTerms { version: 300, term_ms: 9 };
+    let lease = MirrorLease { number: 2, duration_ms: 3 };
+    let terms = MirrorTerms { version: 300, term_ms: 9, lease };
     vec![
         (
             execute(Role::Primary, vec![read]),
@@ -209,7 +210,7 @@ fn golden_mirrors() -> Vec<(Message<'static>, &'static str)> {
         ),
         (
             executed(vec![Reply::ForMirror(response, value, terms)]),
-            r"\x1b\x00\x00\x00\x01\x07\x01\x04\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x01\x07\x01\x00\x01\x01v\xfb,\x01\t\x00",
+            r"\x1d\x00\x00\x00\x01\x07\x01\x04\x00\x01\x00\x01\x02\x03\x01\x04\x06\x01\x00\x01\x07\x01\x00\x01\x01v\xfb,\x01\t\x02\x03\x00",
         ),
         (Message::ReadLease(ReadLease { call: 7 }), r"\x02\x00\x00\x00\x14\x07"),
         (Message::RevokeReadLease(ReadLease { call: 7 }), r"\x02\x00\x00\x00\x15\x07"),

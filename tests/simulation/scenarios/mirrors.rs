@@ -162,6 +162,37 @@ fn a_second_write_waits_for_the_invalidation_of_the_first() {
     assert_eq!(local_answer(&mut world, mirror), None);
 }
 
+#[test]
+fn a_stalled_mirror_delays_one_write_for_a_mirror_lease_and_is_not_revived() {
+    let mut scene = Scene::new(1);
+    let is_neighbour = |key: &String| owners(&scene.world, key) == [scene.primary, scene.replica];
+    let neighbour = (0..1000).map(|key| key.to_string()).find(is_neighbour).unwrap();
+    scene.ask(scene.primary, &format!("set {neighbour} 0 0 1\r\nx\r\n"));
+    scene.world.invalidations_until_loss = Some(0);
+    // The other nodes' terms end.
+    advance(&mut scene.world, 32_000);
+    scene.ask(scene.mirror, READ);
+
+    scene.world.stall_link(scene.primary, scene.mirror);
+    let waited_ms = scene.write_ms();
+    assert!(waited_ms < detection_ms() / 8, "{waited_ms} ms");
+    assert_eq!(local_answer(&mut scene.world, scene.mirror), None);
+    scene.world.resume_link(scene.primary, scene.mirror);
+    // These renew the lease, and the invalidation never arrives.
+    for _ in 0..5 {
+        scene.ask(scene.mirror, &format!("get {neighbour}\r\n"));
+    }
+    assert_eq!(scene.ask(scene.mirror, READ), NEW);
+}
+
+#[test]
+fn later_writes_do_not_wait_for_a_stalled_mirror() {
+    let mut scene = Scene::new(1);
+    scene.world.stall(scene.mirror, 20_000);
+    assert!((100..detection_ms() / 8).contains(&scene.write_ms()));
+    assert!(scene.write_ms() < 10);
+}
+
 /// With odd seeds, the end of a process is reported.
 #[test]
 #[ignore = "full suite"]

@@ -1,0 +1,132 @@
+//! Mirror leases, which keep a stalled node from delaying the writes of keys that it does not own.
+//!
+//! One short lease covers all mirrors that a node has from one primary, and every fetch of a mirror
+//! renews it. So it needs no messages of its own. If it has lapsed, the next read is forwarded, and
+//! that revives all of the mirrors, unless the primary has ended the lease to let a write go on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_sync::Published;
+use ringcached_wire::MirrorLease;
+
+/// The primary's side of a lease.
+#[derive(Debug)]
+pub(crate) struct GrantedMirrorLease {
+    /// The number, above the time at which it lapses. They share a word, so that a lease cannot be
+    /// renewed and ended at once.
+    state: AtomicU64,
+    duration_ms: u32,
+}
+
+impl GrantedMirrorLease {
+    pub(crate) fn new(duration_ms: u32) -> Self {
+        Self { state: AtomicU64::new(0), duration_ms }
+    }
+
+    pub(crate) fn renew(&self, now: Timestamp) -> MirrorLease {
+        let until_ms = now.after_ms(self.duration_ms.into()).unix_ms().min(TIME_MASK);
+        let extend =
+            |state| (state & TIME_MASK < until_ms).then_some(state & !TIME_MASK | until_ms);
+        let (Ok(state) | Err(state)) =
+            self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+        MirrorLease { number: (state >> TIME_BITS) as u32, duration_ms: self.duration_ms }
+    }
+
+    /// Whether the mirrors of the lease with this number will never answer again.
+    #[inline]
+    pub(crate) fn has_ended(&self, number: u32) -> bool {
+        u64::from(number) < self.state.load(Ordering::Acquire) >> TIME_BITS
+    }
+
+    /// Ends the lease if it has lapsed, and returns whether it has.
+    pub(crate) fn try_end(&self, now: Timestamp) -> bool {
+        let end = |state: u64| {
+            if state & TIME_MASK < now.unix_ms() { state.checked_add(1 << TIME_BITS) } else { None }
+        };
+        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, end).is_ok()
+    }
+}
+
+/// The holder's side of a lease, which its mirrors share.
+#[derive(Debug)]
+pub(super) struct HeldMirrorLease {
+    source: NodeId,
+    number: u32,
+    until_ms: AtomicU64,
+}
+
+impl HeldMirrorLease {
+    #[inline]
+    pub(super) fn holds(&self, primary: NodeId, now: Timestamp) -> bool {
+        self.source == primary && now.unix_ms() < self.until_ms.load(Ordering::Relaxed)
+    }
+}
+
+/// The latest lease from each primary.
+#[derive(Default)]
+pub(super) struct HeldMirrorLeases(Published<BTreeMap<NodeId, Arc<HeldMirrorLease>>>);
+
+impl HeldMirrorLeases {
+    /// Records the answer to a request that was sent after `asked`.
+    pub(super) fn renew(
+        &self,
+        source: NodeId,
+        granted: MirrorLease,
+        asked: Timestamp,
+    ) -> Arc<HeldMirrorLease> {
+        let MirrorLease { number, duration_ms } = granted;
+        let known = self.0.load().get(&source).filter(|lease| lease.number == number).cloned();
+        let lease = known.unwrap_or_else(|| {
+            let lease = Arc::new(HeldMirrorLease { source, number, until_ms: AtomicU64::new(0) });
+            self.0.update(|leases| leases.insert(source, Arc::clone(&lease)));
+            lease
+        });
+        lease.until_ms.fetch_max(asked.after_ms(duration_ms.into()).unix_ms(), Ordering::Relaxed);
+        lease
+    }
+
+    /// Forgets all leases, so that those of former members do not pile up.
+    pub(super) fn clear(&self) {
+        self.0.publish(BTreeMap::new());
+    }
+}
+
+/// Unix milliseconds fit into this many bits for as long as versions last.
+const TIME_BITS: u32 = 42;
+const TIME_MASK: u64 = (1 << TIME_BITS) - 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PRIMARY: NodeId = NodeId(2);
+    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
+
+    #[test]
+    fn a_lease_can_only_be_ended_once_its_holder_no_longer_relies_on_it() {
+        let granted = GrantedMirrorLease::new(100);
+        let lease = granted.renew(NOW.after_ms(50));
+        let held = HeldMirrorLeases::default().renew(PRIMARY, lease, NOW.after_ms(50));
+        granted.renew(NOW);
+        assert!(held.holds(PRIMARY, NOW.after_ms(149)) && !held.holds(PRIMARY, NOW.after_ms(150)));
+        assert!(!granted.try_end(NOW.after_ms(150)) && !granted.has_ended(lease.number));
+        assert!(granted.try_end(NOW.after_ms(151)) && granted.has_ended(lease.number));
+    }
+
+    #[test]
+    fn a_renewal_revives_a_lease_that_has_lapsed_but_not_one_that_has_ended() {
+        let granted = GrantedMirrorLease::new(100);
+        let leases = HeldMirrorLeases::default();
+        let renew = |now| leases.renew(PRIMARY, granted.renew(now), now);
+        let first = renew(NOW);
+        renew(NOW.after_ms(1000));
+        assert!(first.holds(PRIMARY, NOW.after_ms(1000)));
+        let later = NOW.after_ms(2000);
+        assert!(granted.try_end(later));
+        assert!(renew(later).holds(PRIMARY, later) && !first.holds(PRIMARY, later));
+    }
+}
