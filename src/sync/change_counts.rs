@@ -42,6 +42,14 @@ impl ChangeCounts {
         self.buckets[bucket].fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Invalidates the copies in a bucket, for a change whose result the caller has. Returns the stamp
+    /// for that result, which is good unless something else has changed since `before`.
+    #[must_use]
+    pub fn replace(&self, bucket: usize, before: ChangeStamp) -> ChangeStamp {
+        self.invalidate(bucket);
+        ChangeStamp { of_bucket: before.of_bucket.wrapping_add(1), ..before }
+    }
+
     /// Invalidates all copies.
     pub fn invalidate_all(&self) {
         self.resets.fetch_add(1, Ordering::AcqRel);

@@ -19,11 +19,12 @@ pub struct ForwardedRequest<'a> {
     pub op: Op<'a>,
     /// What the response has to include.
     pub wanted: Wanted,
-    /// Set for a read whose item the sender is going to mirror.
+    /// Set if the sender is going to mirror the item. After a write, it replaces its old mirror
+    /// itself, and gets no invalidation.
     pub mirror: Option<MirrorRequest>,
 }
 
-/// What the sender of a read needs to mirror the item.
+/// What the sender of a request needs to mirror the item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct MirrorRequest {
     /// The version whose value the sender has already, or zero.
@@ -70,8 +71,8 @@ pub enum Reply<V> {
         /// The length of the value that the reply would have had.
         value_len: usize,
     },
-    /// A read with a [`MirrorRequest`] has found an item. The value is there unless the caller has
-    /// it already.
+    /// A request with a [`MirrorRequest`] has found or stored an item. The value is there unless
+    /// the caller has it already.
     ForMirror(Response, Option<V>, MirrorTerms),
 }
 

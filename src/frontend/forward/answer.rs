@@ -2,9 +2,10 @@
 
 use super::call::ExecuteCall;
 use super::requests::DeferredRequests;
+use bytes::Bytes;
 use ringcached_calls::Value;
-use ringcached_protocol::item::{Failure, ItemFacts, Outcome, Response};
-use ringcached_replication::{FetchedItem, Mirror, Worker};
+use ringcached_protocol::item::{Failure, ItemFacts, Outcome, Request, Response};
+use ringcached_replication::{FetchedItem, Mirror, MirrorFetch, Worker};
 use ringcached_wire::{Reply, Role};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ impl Answer {
         let was_forwarded = requests.was_forwarded(number);
         let mut answer = Self { result, was_forwarded, revalidated: None };
         if let Some(fetch) = requests.mirror_fetch(number)
+            && requests.reads(number)
             && let Ok(Reply::ForMirror(_, None, _)) = answer.reply()
         {
             answer.revalidated = fetch.held().cloned();
@@ -60,6 +62,9 @@ impl Answer {
         number: usize,
         worker: &Worker,
     ) {
+        if let Some(fetch) = requests.mirrored_write(number) {
+            return self.replace_mirror(requests, number, fetch, worker);
+        }
         let (Ok((call, _)), Ok((response, value))) = (&self.result, self.result()) else { return };
         let found = may_be_mirrored(&response).zip(value);
         let Some(fetch) = requests.mirror_fetch(number) else {
@@ -80,6 +85,29 @@ impl Answer {
             }
             _ => worker.mirrors().remove(key.hash),
         }
+    }
+
+    /// Puts the value of a write in the place of its key's mirror.
+    fn replace_mirror(
+        &self,
+        requests: &DeferredRequests,
+        number: usize,
+        fetch: &MirrorFetch,
+        worker: &Worker,
+    ) {
+        let Request { key, op, .. } = requests.get(number);
+        let Ok((call, _)) = &self.result else {
+            return worker.mirrors().abandon_write(key.hash, worker.now());
+        };
+        let large_value = requests.large_value(number).cloned().map(Bytes::from_owner);
+        let value = large_value.as_ref().map_or(Value::Small(op.value()), Value::Large);
+        let item = match self.reply() {
+            Ok(Reply::ForMirror(Response { item: Some(facts), .. }, _, terms)) => {
+                Some(FetchedItem { source: call.target().node, facts, terms, value })
+            }
+            _ => None,
+        };
+        worker.mirrors().end_write(key, fetch, item.as_ref(), worker.store());
     }
 
     /// Whether another node was asked.

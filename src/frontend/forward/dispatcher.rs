@@ -251,7 +251,8 @@ impl Dispatcher {
             let state = match outcome.replies().and_then(|replies| replies.get(position)) {
                 _ if !self.requests.is_open(number) => continue,
                 Some(Reply::ForMirror(response, None, terms))
-                    if !fetch.is_some_and(|fetch| fetch.confirm(&response, terms)) =>
+                    if self.requests.reads(number)
+                        && !fetch.is_some_and(|fetch| fetch.confirm(&response, terms)) =>
                 {
                     continue;
                 }

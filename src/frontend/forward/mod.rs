@@ -314,6 +314,19 @@ impl Forwarding {
     }
 }
 
+impl Drop for Forwarding {
+    /// The writes of a connection that has closed may be executed all the same.
+    fn drop(&mut self) {
+        let requests = self.requests();
+        let worker = self.dispatcher.worker();
+        for number in self.next..requests.len() {
+            if requests.mirrored_write(number).is_some() {
+                worker.mirrors().abandon_write(requests.hash(number), worker.clock().now());
+            }
+        }
+    }
+}
+
 fn slow_path(dispatcher: &Rc<Dispatcher>, round: Round) -> Path {
     let dispatcher = Rc::clone(dispatcher);
     Path::Slow(Box::pin(async move {

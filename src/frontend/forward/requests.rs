@@ -194,6 +194,11 @@ impl DeferredRequests {
         self.entries[number].mirror_fetch.as_deref()
     }
 
+    /// The fetch of a write that is to replace this node's mirror.
+    pub(super) fn mirrored_write(&self, number: usize) -> Option<&MirrorFetch> {
+        if self.reads(number) { None } else { self.mirror_fetch(number) }
+    }
+
     pub(super) fn hash(&self, number: usize) -> KeyHash {
         self.entries[number].hash
     }

@@ -159,6 +159,11 @@ impl<'a> RequestBatch<'a> {
             Primary::Other(primary) if request.reads() && !request.wanted.footprint => {
                 self.read_from_copy(request, placed, format, primary, out);
             }
+            Primary::Other(primary) if matches!(&request.op, Op::Store(write) if write.is_unconditional()) =>
+            {
+                self.defer(request, placed, format, shared, out);
+                self.keep_mirror(request.key, placed, primary);
+            }
             _ => self.defer(request, placed, format, shared, out),
         }
     }
@@ -210,6 +215,19 @@ impl<'a> RequestBatch<'a> {
             MirrorLookup::Fetch(_) | MirrorLookup::NotMirrored => {
                 self.defer(request, placed, format, None, out);
             }
+        }
+    }
+
+    /// Has the write that was deferred last replace this node's mirror of its key, if there is one.
+    fn keep_mirror(&mut self, key: HashedKey<'_>, placed: &PlacedKey, primary: NodeId) {
+        let worker = self.worker;
+        let access = || CopyAccess {
+            primary,
+            has_read_lease: worker.router().has_read_lease(placed),
+            now: worker.now(),
+        };
+        if let Some(fetch) = worker.mirrors().begin_write(key, access) {
+            self.unfinished().requests.mirror_last(fetch);
         }
     }
 

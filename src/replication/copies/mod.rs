@@ -110,17 +110,19 @@ impl Replicator {
         }
     }
 
-    /// Adds invalidations for the mirrors of a key that has just changed. Returns their number.
+    /// Adds invalidations for the mirrors of a key that has just changed, except on the node that
+    /// `knows` of it. Returns their number.
     #[inline]
     pub(crate) fn invalidate_mirrors(
         &self,
         batch: &mut CopyBatch,
         hash: KeyHash,
+        knows: Option<NodeId>,
         now: Timestamp,
     ) -> u64 {
         let mut count = 0;
         self.holders.of(hash, now, |node, lease, holding| {
-            if self.readers.may_use_mirrors(node, lease) {
+            if Some(node) != knows && self.readers.may_use_mirrors(node, lease) {
                 batch.add_invalidation(node, holding);
                 count += 1;
             }

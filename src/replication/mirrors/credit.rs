@@ -30,6 +30,11 @@ impl MirrorCredit {
         Self((self.0 - CHANGE_COST).max(CREDIT_MIN))
     }
 
+    /// A write through this node needs no invalidation, but its value is copied.
+    pub(super) fn after_own_write(self) -> Self {
+        Self((self.0 - 1).max(CREDIT_MIN))
+    }
+
     pub(super) fn pays_for_invalidations(self) -> bool {
         self.0 > 0
     }

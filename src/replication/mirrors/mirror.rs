@@ -41,7 +41,7 @@ pub struct Mirror {
     residency: Residency,
 }
 
-/// A forwarded read whose result is to be mirrored.
+/// A forwarded request whose result is to be mirrored.
 #[derive(Debug)]
 pub struct MirrorFetch {
     /// The mirror that is out of date, or may be.
@@ -157,7 +157,16 @@ impl MirrorFetch {
         Self { held, is_disproved: Cell::new(false), stamp, began: now, credit, wants_term }
     }
 
-    /// What the forwarded read has to say.
+    /// Turns it into that of a write, if the mirror is worth keeping.
+    pub(super) fn for_write(self) -> Option<Self> {
+        self.wants_term.then(|| Self { held: None, credit: self.credit.after_own_write(), ..self })
+    }
+
+    pub(super) fn stamp(&self) -> ChangeStamp {
+        self.stamp
+    }
+
+    /// What the forwarded request has to say.
     pub fn request(&self) -> MirrorRequest {
         let version = self.held().map_or(Version::ZERO, |held| held.version);
         MirrorRequest { version: version.0, wants_term: self.wants_term }
@@ -185,6 +194,7 @@ impl MirrorFetch {
         &self,
         key: Key<'_>,
         item: &FetchedItem<'_>,
+        stamp: ChangeStamp,
         leases: &HeldMirrorLeases,
         store: &WorkerStore,
     ) -> Mirror {
@@ -219,7 +229,7 @@ impl MirrorFetch {
             lease: (item.terms.term_ms > 0)
                 .then(|| leases.renew(item.source, item.terms.lease, self.began)),
             term_end: self.began.after_ms(item.terms.term_ms.into()),
-            stamp: self.stamp,
+            stamp,
             credit,
             reads: AtomicU8::new(0),
             last_read_s: AtomicU32::new(self.began.unix_s()),

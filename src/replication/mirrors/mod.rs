@@ -19,12 +19,13 @@ mod tests;
 use hot::MirrorHit;
 use lease::HeldMirrorLeases;
 use mirror::{FetchedItem, MIRROR_BYTES, Mirror, MirrorFetch};
+use ringcached_links::CALL_MS;
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{Store, WorkerStore};
 use ringcached_sync::ChangeCounts;
 use sightings::Sightings;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use table::MirrorTable;
 
@@ -43,6 +44,8 @@ struct MirrorTables {
     sightings: Sightings,
     changes: ChangeCounts,
     leases: HeldMirrorLeases,
+    /// The last second in which a write without a reply may still be executed, by the hash of its key.
+    unsettled_until_s: Box<[AtomicU32]>,
     /// The size of `sightings`. `changes` has twice as many buckets.
     places: usize,
 }
@@ -90,7 +93,48 @@ impl Mirrors {
     ) {
         let Some(tables) = self.tables.get() else { return };
         tables.sightings.forget(key.hash);
-        tables.items.insert(key.hash, fetch.to_mirror(key.key, item, &tables.leases, store));
+        tables
+            .items
+            .insert(key.hash, fetch.to_mirror(key.key, item, fetch.stamp(), &tables.leases, store));
+    }
+
+    /// Lets a write through this node replace the mirror of its key, if there is one worth keeping. The
+    /// primary then sends no invalidation. So before its client is answered, the write has to be
+    /// [ended](Self::end_write) or [abandoned](Self::abandon_write).
+    #[inline]
+    pub fn begin_write(
+        &self,
+        key: HashedKey<'_>,
+        access: impl FnOnce() -> CopyAccess,
+    ) -> Option<MirrorFetch> {
+        let tables = self.tables.get()?;
+        let held = tables.items.get(key.hash)?;
+        tables.fetch(Some(held), key.hash, access()).for_write()
+    }
+
+    /// Invalidates the old mirror after a write has been executed, and keeps any item that it has stored.
+    pub fn end_write(
+        &self,
+        key: HashedKey<'_>,
+        fetch: &MirrorFetch,
+        item: Option<&FetchedItem<'_>>,
+        store: &WorkerStore,
+    ) {
+        let Some(tables) = self.tables.get() else { return };
+        let stamp = tables.changes.replace(tables.bucket(key.hash), fetch.stamp());
+        if let Some(item) = item {
+            tables
+                .items
+                .insert(key.hash, fetch.to_mirror(key.key, item, stamp, &tables.leases, store));
+        }
+    }
+
+    /// Invalidates the mirror of a write whose fate is unknown. The key gets no new term for as long
+    /// as the write may still be executed.
+    pub fn abandon_write(&self, hash: KeyHash, now: Timestamp) {
+        let Some(tables) = self.tables.get() else { return };
+        tables.unsettled_until_s(hash).fetch_max(now.after_ms(CALL_MS).unix_s(), Ordering::Relaxed);
+        self.invalidate(hash);
     }
 
     /// Removes the mirror of a key that has no item any more, or none that may be mirrored.
@@ -145,6 +189,7 @@ impl MirrorTables {
             sightings: Sightings::new(places),
             changes: ChangeCounts::new(2 * places),
             leases: HeldMirrorLeases::default(),
+            unsettled_until_s: (0..PLACES_MIN).map(|_| AtomicU32::new(0)).collect(),
             places,
         };
         tables.items.set_capacity(tables.capacity(store));
@@ -189,7 +234,22 @@ impl MirrorTables {
         } else if !self.sightings.is_repeated(key.hash) {
             return None;
         }
-        Some(MirrorFetch::new(held, self.changes.stamp(self.bucket(key.hash)), access))
+        Some(self.fetch(held, key.hash, access))
+    }
+
+    fn fetch(&self, held: Option<Arc<Mirror>>, hash: KeyHash, access: CopyAccess) -> MirrorFetch {
+        // In this order, a write that is abandoned meanwhile either spoils the stamp, or is seen.
+        let stamp = self.changes.stamp(self.bucket(hash));
+        let is_settled = access.now.unix_s() > self.unsettled_until_s(hash).load(Ordering::Relaxed);
+        MirrorFetch::new(
+            held,
+            stamp,
+            CopyAccess { has_read_lease: access.has_read_lease && is_settled, ..access },
+        )
+    }
+
+    fn unsettled_until_s(&self, hash: KeyHash) -> &AtomicU32 {
+        &self.unsettled_until_s[hash.0 as usize % PLACES_MIN]
     }
 
     fn capacity(&self, store: &Store) -> u64 {
@@ -197,7 +257,7 @@ impl MirrorTables {
     }
 
     fn fixed_bytes(&self) -> u64 {
-        (3 * self.places * size_of::<u32>()) as u64
+        ((3 * self.places + PLACES_MIN) * size_of::<u32>()) as u64
     }
 
     #[inline]

@@ -83,6 +83,10 @@ impl Scene {
     }
 
     fn end_fetch(&self, key: HashedKey<'_>, fetch: &MirrorFetch, value: Value<'_>) {
+        self.mirrors.keep(key, fetch, &Self::item(value), &self.store);
+    }
+
+    fn item(value: Value<'_>) -> FetchedItem<'_> {
         let facts = ItemFacts {
             flags: 0,
             cas: 1,
@@ -95,8 +99,7 @@ impl Scene {
         };
         let lease = MirrorLease { number: 0, duration_ms: 2 * TERM_MS };
         let terms = MirrorTerms { version: Version::start_of(NOW).0, term_ms: TERM_MS, lease };
-        let item = FetchedItem { source: PRIMARY, facts, terms, value };
-        self.mirrors.keep(key, fetch, &item, &self.store);
+        FetchedItem { source: PRIMARY, facts, terms, value }
     }
 
     fn mirror(&self, key: HashedKey<'_>, value: Value<'_>) {
@@ -250,4 +253,46 @@ fn removed_mirrors_in_a_cache_are_bounded_and_count_until_they_are_swept() {
     assert!((16_000..scene.store.memory_limit() / 100).contains(&cached), "{cached}");
     scene.hot.sweep();
     assert_eq!(scene.mirrors.bytes(), empty);
+}
+
+#[test]
+fn a_write_keeps_its_mirror_unless_it_overlaps_with_another() {
+    let scene = Scene::new();
+    let begin = || scene.mirrors.begin_write(key("k"), || ACCESS).unwrap();
+    let is_current_after = |fetch| {
+        scene.mirrors.end_write(
+            key("k"),
+            &fetch,
+            Some(&Scene::item(Value::Small(b"w"))),
+            &scene.store,
+        );
+        scene.is_current(key("k"), ACCESS)
+    };
+    scene.mirror(key("k"), Value::Small(b"v"));
+    scene.heat(key("k"));
+    assert_eq!([begin(), begin()].map(is_current_after), [true, false]);
+
+    let overtaken = begin();
+    scene.mirrors.invalidate(key("k").hash);
+    assert!(!is_current_after(overtaken));
+
+    let write = begin();
+    let read = scene.begin_fetch(key("k"));
+    assert!(is_current_after(write));
+    scene.end_fetch(key("k"), &read, Value::Small(b"v"));
+    assert!(!scene.is_current(key("k"), ACCESS), "the read may have come before the write");
+}
+
+#[test]
+fn a_key_gets_no_term_while_an_abandoned_write_may_still_be_executed() {
+    let scene = Scene::new();
+    scene.mirror(key("k"), Value::Small(b"v"));
+    scene.heat(key("k"));
+    scene.mirrors.abandon_write(key("k").hash, NOW);
+    let wants_term = [0, CALL_MS, CALL_MS + 1000].map(|ms| {
+        let found = scene.look_up(key("k"), CopyAccess { now: NOW.after_ms(ms), ..ACCESS });
+        let MirrorLookup::Fetch(fetch) = found else { panic!("no fetch") };
+        fetch.request().wants_term
+    });
+    assert_eq!(wants_term, [false, false, true]);
 }

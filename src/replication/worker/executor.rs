@@ -9,9 +9,9 @@ use ringcached_calls::CallSet;
 use ringcached_cluster::{ClusterView, PlacedKey};
 use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
-    Response, Timestamp, reads_only,
+    Response, Timestamp, Version, reads_only,
 };
-use ringcached_ring::KeyHash;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, ReadMode, SharedValue, StoredItem, WorkerStore};
 use ringcached_telemetry::{SampledOp, Topic};
 use ringcached_wire::{QueuedChange, Role};
@@ -26,6 +26,10 @@ pub struct Executor<'a> {
     worker: &'a Worker,
     /// None until something is written in a cluster.
     copies: Option<CopyBatch>,
+    /// The node that replaces its mirror of the current request's key by itself.
+    mirroring_writer: Option<NodeId>,
+    /// The version that such a request has stored.
+    last_version: Version,
 }
 
 /// What a request has done.
@@ -46,7 +50,7 @@ impl<'a> Executor<'a> {
     /// Creates the executor for the worker's current batch.
     #[inline]
     pub fn new(worker: &'a Worker) -> Self {
-        Self { worker, copies: None }
+        Self { worker, copies: None, mirroring_writer: None, last_version: Version::ZERO }
     }
 
     /// Sends the copies of all requests, if they have any.
@@ -165,6 +169,17 @@ impl<'a> Executor<'a> {
     #[inline]
     fn end_request(&mut self) -> CallSet {
         self.copies.as_mut().map(CopyBatch::end_request).unwrap_or_default()
+    }
+
+    /// Leaves it to this node to replace its mirror after the next request.
+    pub(super) fn begin_mirrored_write(&mut self, writer: NodeId) {
+        self.mirroring_writer = Some(writer);
+    }
+
+    /// Returns the version that the request has stored, or zero.
+    pub(super) fn end_mirrored_write(&mut self) -> Version {
+        self.mirroring_writer = None;
+        std::mem::replace(&mut self.last_version, Version::ZERO)
     }
 
     /// Stores another node's copy of an item, unless the copy is of no use.
@@ -373,6 +388,9 @@ impl<'a> Executor<'a> {
         queued: Option<QueuedChange>,
     ) {
         let worker = self.worker;
+        if self.mirroring_writer.is_some() {
+            self.last_version = item.meta().version;
+        }
         let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
         let write = CopiedWrite { key: hash, makes_version, queued };
         let written = WrittenItem { key, item, write, copies: worker.copies_of(key, item) };
@@ -389,6 +407,7 @@ impl<'a> Executor<'a> {
         let count = worker.replicator.invalidate_mirrors(
             self.copies.get_or_insert_default(),
             hash,
+            self.mirroring_writer,
             worker.now(),
         );
         worker.counters.mirror_invalidations.add(count);

@@ -8,7 +8,9 @@ use crate::worker::executor::{ExecutedRequest, Executor};
 use ringcached_calls::{CallSet, Replies};
 use ringcached_cluster::PlacedKey;
 use ringcached_namespace::Copies;
-use ringcached_protocol::item::{Failure, Request, Response, Version, WantedValue};
+use ringcached_protocol::item::{
+    Failure, Outcome, Request, Response, Version, Wanted, WantedValue,
+};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
 use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role};
@@ -64,13 +66,15 @@ impl<'a> ReplyBuilder<'a> {
         caller: NodeId,
         mirror: MirrorRequest,
     ) -> Reply<()> {
-        if !request.reads() {
-            return self.execute(request, None);
-        }
         let placed = &self.worker.router.place(request.key.hash);
         let obstacle = self.obstacle(request, placed, Version(mirror.version));
-        let reply =
-            obstacle.unwrap_or_else(|| self.read_for_mirror(request, placed, caller, mirror));
+        let reply = obstacle.unwrap_or_else(|| {
+            if request.reads() {
+                self.read_for_mirror(request, placed, caller, mirror)
+            } else {
+                self.write_for_mirror(request, placed, caller)
+            }
+        });
         self.record(request, reply)
     }
 
@@ -215,6 +219,26 @@ impl<'a> ReplyBuilder<'a> {
     fn await_copies(&mut self, position: usize, copies: CallSet) {
         if !copies.is_empty() {
             self.awaited.push((position, copies));
+        }
+    }
+
+    fn write_for_mirror(
+        &mut self,
+        request: &Request<'_>,
+        placed: &PlacedKey,
+        caller: NodeId,
+    ) -> Reply<()> {
+        // The caller has to be listed before the next write of the key can begin.
+        let terms = self.worker.replicator.add_holder(request.key.hash, caller, self.worker.now());
+        let wanted = Wanted { metadata: true, ..request.wanted };
+        self.executor.begin_mirrored_write(caller);
+        let reply = self.run(&Request { wanted, ..*request }, placed, None);
+        let version = self.executor.end_mirrored_write().0;
+        match reply {
+            Reply::Done(response, None) if response.outcome == Outcome::Stored => {
+                Reply::ForMirror(response, None, MirrorTerms { version, ..terms })
+            }
+            reply => reply,
         }
     }
 

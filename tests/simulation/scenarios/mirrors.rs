@@ -193,6 +193,26 @@ fn later_writes_do_not_wait_for_a_stalled_mirror() {
     assert!(scene.write_ms() < 10);
 }
 
+#[test]
+fn a_node_keeps_the_mirror_of_a_key_that_it_writes() {
+    let mut scene = Scene::new(1);
+    assert_eq!(scene.ask(scene.mirror, "set hot 7 0 2\r\n22\r\n"), "STORED\r\n");
+    assert_eq!(sum_counter(&scene.world, |sums| sums.mirror_invalidations), 2, "of three mirrors");
+    let read = "mg hot s f c t v\r\n";
+    let expected = BatchResult::Answer(scene.ask(scene.primary, read));
+    assert_eq!(Client::new(scene.mirror).begin(&mut scene.world, read), Some(expected));
+    scene.ask(scene.other, WRITE);
+    assert_eq!(scene.ask(scene.mirror, READ), NEW);
+}
+
+#[test]
+fn a_write_whose_client_has_gone_leaves_no_old_mirror() {
+    let mut scene = Scene::new(1);
+    assert_eq!(Client::new(scene.mirror).begin(&mut scene.world, WRITE), None);
+    advance(&mut scene.world, 20);
+    assert_eq!(scene.ask(scene.mirror, READ), NEW);
+}
+
 /// With odd seeds, the end of a process is reported.
 #[test]
 #[ignore = "full suite"]
