@@ -3,11 +3,12 @@
 use crate::completion::{CallOutcome, HeldCall};
 use crate::latency::PeerLatency;
 use crate::table::{Call, CallTable, Holding};
+use bytes::Bytes;
 use ringcached_links::{CALL_MS, Link, SendRefused};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
-use ringcached_wire::BULK_LANE;
+use ringcached_wire::{BULK_LANE, CallAddress};
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -246,6 +247,38 @@ impl Peer {
         }
     }
 
+    /// Ends a call whose replies have come by way of a replica.
+    pub(crate) fn answered_by_replica(
+        &self,
+        address: CallAddress,
+        outcome: CallOutcome,
+        now: Timestamp,
+    ) {
+        let call = self.lock_for(address).and_then(|mut state| {
+            state.last_reply_ms = now.unix_ms();
+            state.calls.end(address.call)
+        });
+        if let Some(call) = call {
+            call.end(outcome);
+        }
+    }
+
+    pub(crate) fn kept_value(&self, address: CallAddress) -> Option<Bytes> {
+        self.lock_for(address)?.calls.get(address.call)?.requests.as_ref()?.kept_value.clone()
+    }
+
+    /// The calls of the link on which this one is in flight, if it still is.
+    fn lock_for(&self, address: CallAddress) -> Option<LockedCalls<'_>> {
+        let state = lock(self.links.get(usize::from(address.lane))?);
+        let requests = state.calls.get(address.call)?.requests.as_ref()?;
+        (requests.deadline_ms == address.deadline_ms).then_some(state)
+    }
+
+    /// The link that a call on this lane would take.
+    pub(crate) fn link(&self, lane: usize) -> Option<Arc<Link>> {
+        self.lock_lane(lane).link.clone()
+    }
+
     /// Installs a new link. Calls on the old one are lost.
     pub(crate) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let state = self.lock_link(link);
@@ -372,7 +405,7 @@ impl Peer {
     /// `includes_requests`, those that forward requests too.
     pub fn in_flight(&self, includes_requests: bool) -> Vec<(usize, u32)> {
         let is_match =
-            |call: &Call| !call.keys.is_empty() || includes_requests && call.has_requests;
+            |call: &Call| !call.keys.is_empty() || includes_requests && call.requests.is_some();
         let links = self.lanes().enumerate();
         let numbers = |(lane, state): (usize, LockedCalls<'_>)| {
             state.calls.numbers_matching(is_match).map(|number| (lane, number)).collect::<Vec<_>>()

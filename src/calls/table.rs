@@ -1,6 +1,7 @@
 //! The calls to one peer that are in flight, each with a deadline.
 
 use crate::completion::{CallOutcome, Completion};
+use bytes::Bytes;
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
@@ -21,8 +22,8 @@ pub struct Call {
     pub is_optional: bool,
     /// The mirrors that the call invalidates.
     pub holdings: Vec<Holding>,
-    /// Whether the call forwards requests.
-    pub has_requests: bool,
+    /// Set if the call forwards requests.
+    pub requests: Option<SentRequests>,
     /// The call ends at this time, answered or not.
     pub deadline: Timestamp,
 }
@@ -36,7 +37,7 @@ impl Call {
             keys: Vec::new(),
             is_optional: false,
             holdings: Vec::new(),
-            has_requests: false,
+            requests: None,
             deadline: now.after_ms(CALL_MS),
         }
     }
@@ -51,6 +52,13 @@ impl Call {
         let (completion, number) = &self.waiter;
         completion.answer(*number, outcome);
     }
+}
+
+/// What a caller remembers of its requests, in case a replica answers them.
+#[derive(Debug)]
+pub struct SentRequests {
+    pub(crate) deadline_ms: u64,
+    pub(crate) kept_value: Option<Bytes>,
 }
 
 /// One mirror on another node. If that node fetches the item again, it is another one.

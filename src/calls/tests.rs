@@ -6,7 +6,7 @@ use ringcached_links::{CALL_MS, Link};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
-use ringcached_wire::{Ack, Message, PathProbe};
+use ringcached_wire::{Ack, CallAddress, ChainedReply, Message, PathProbe};
 use std::mem;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -174,5 +174,20 @@ fn a_failure_is_not_settled_until_the_observer_knows_of_it() {
         fail(&scene, scene.send_copy().unwrap());
         assert_eq!(witness.was_settled.get(), Some(&false));
         assert!(peers.are_failures_settled());
+    }
+}
+
+#[test]
+fn a_chained_reply_does_not_end_another_call_with_the_same_number() {
+    let scene = Scene::new();
+    let requests = Some(SentRequests { deadline_ms: 9, kept_value: None });
+    let call =
+        scene.begin(Call { requests, ..Call::awaited_by(&scene.completion, 0, NOW) }).unwrap();
+    for (lane, deadline_ms, is_complete) in
+        [(0, 8, false), (1, 9, false), (99, 9, false), (0, 9, true)]
+    {
+        let to = CallAddress { primary: OTHER.0, lane, call, deadline_ms };
+        scene.rpc.take_chained_reply(ChainedReply { to, executed: b"" }, NOW);
+        assert_eq!(scene.completion.is_complete(), is_complete);
     }
 }

@@ -28,7 +28,7 @@ pub const PROTOCOL_VERSION: u16 = 12;
 const PROTOCOL_VERSION_MIN: u16 = 12;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(12, 29)];
+pub const MESSAGES: [(u16, u8); 1] = [(12, 31)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -20,7 +20,7 @@ struct Route {
     rank: Option<usize>,
     /// How often each request is sent before it is counted.
     rehearsals: usize,
-    /// Messages between nodes for each request.
+    /// Messages between nodes for each request, including those that no client waits for.
     messages: usize,
     /// The entry node's counter for requests of this kind.
     counter: fn(&Sums) -> u64,
@@ -66,15 +66,20 @@ const REPLICATED_SET: Route = Route {
 const FORWARDED_SET: Route = Route {
     name: "forwarded_set",
     rank: None,
-    messages: 4,
+    messages: 5,
     counter: |sums| sums.requests_forwarded,
     ..REPLICATED_SET
 };
 
+const REPLICA_SET: Route =
+    Route { name: "replica_set", rank: Some(1), messages: 3, ..FORWARDED_SET };
+
 pub(crate) fn run() {
     let mut cluster = Cluster::form();
     let mut names = (0..).map(|item| name(item).into_bytes());
-    for route in [REPLICATED_SET, FORWARDED_SET, FORWARDED_GET, REPLICA_READ, MIRROR_HIT] {
+    for route in
+        [REPLICATED_SET, FORWARDED_SET, FORWARDED_GET, REPLICA_READ, MIRROR_HIT, REPLICA_SET]
+    {
         count(&route, &mut cluster, &mut names);
     }
 }

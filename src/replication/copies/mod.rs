@@ -2,6 +2,7 @@
 //! does not reach.
 
 pub(crate) mod batch;
+pub(crate) mod chain;
 pub(crate) mod journal_queue;
 pub(crate) mod readers;
 #[cfg(test)]
@@ -10,6 +11,7 @@ pub(crate) mod trust;
 pub(crate) mod write_ack;
 
 use crate::copies::batch::{CopiedWrite, CopyBatch, CopyContent, CopyPayload, SentCopies};
+use crate::copies::chain::Chain;
 use crate::copies::journal_queue::JournalQueue;
 use crate::copies::readers::Readers;
 use crate::copies::write_ack::WriteAck;
@@ -164,6 +166,7 @@ impl Replicator {
         rpc: &Rpc,
         store: &Store,
         batch: &CopyBatch,
+        chain: Option<&Chain>,
         sequence: u64,
         now: Timestamp,
     ) -> SentCopies {
@@ -177,19 +180,20 @@ impl Replicator {
                     let call =
                         Call { keys: copies.keys(), is_optional: copies.is_optional(), ..call };
                     rpc.begin(to, call, |call, link| {
-                        let (items, large_values) = copies.items(now);
+                        let (items, mut large_values) = copies.items(now);
                         let floor = store.flushes().flush_floor(now).0;
                         let current_until = batch
                             .current_until()
                             .unwrap_or_else(|| store.versions().delivered_until(now))
                             .0;
-                        let message = Message::Replicate(Replicate {
-                            call,
-                            floor,
-                            current_until,
-                            sequence,
-                            items,
-                        });
+                        let copies = Replicate { call, floor, current_until, sequence, items };
+                        let message = match chain {
+                            Some(chain) => chain.message(copies),
+                            None => Message::Replicate(copies),
+                        };
+                        if chain.is_some_and(Chain::omits_value) {
+                            large_values.clear();
+                        }
                         if is_awaited || !large_values.is_empty() {
                             send_message(link, &message, &large_values)
                         } else {

@@ -4,7 +4,7 @@ use crate::copies::trust::Trust;
 use crate::flushes::Flushes;
 use crate::worker::Worker;
 use crate::worker::executor::Executor;
-use ringcached_calls::{acknowledge, respond};
+use ringcached_calls::respond;
 use ringcached_cluster::{OnRing, PlacedKey};
 use ringcached_links::Link;
 use ringcached_protocol::item::{
@@ -13,7 +13,9 @@ use ringcached_protocol::item::{
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX};
-use ringcached_wire::{Message, ReplicaItem, Replicate, SyncAnswer};
+use ringcached_wire::{
+    Ack, ChainedWrite, Message, ReplicaBody, ReplicaItem, Replicate, SyncAnswer,
+};
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,9 +43,60 @@ impl CopyReceiver {
         }
     }
 
-    pub(super) fn store_copies(&self, link: &Arc<Link>, message: &Replicate<'_>, now: Timestamp) {
+    pub(super) fn store_copies(&self, link: &Link, message: &Replicate<'_>, now: Timestamp) {
+        let (outcome, late) = self.store_all(link, message, now);
+        respond(link, &outcome.answer(message.call, &late));
+    }
+
+    /// Stores the copies of forwarded writes, and answers the node that has forwarded them.
+    pub(super) fn store_and_reply(&self, link: &Link, write: &ChainedWrite<'_>, now: Timestamp) {
+        let (outcome, late) = if write.omits_value {
+            self.store_kept_value(link, write, now)
+        } else {
+            self.store_all(link, &write.copies, now)
+        };
+        let answer = outcome.answer(write.copies.call, &late);
+        if outcome >= CopyOutcome::NoRoom {
+            return respond(link, &answer);
+        }
+        let caller = NodeId(write.caller);
+        if caller == self.worker.router().me() {
+            self.worker.rpc().take_chained_reply(write.reply, now);
+        } else {
+            self.worker.rpc().tell(caller, &Message::ChainedReply(write.reply));
+        }
+        _ = link.send_deferred(|frame| answer.encode(frame));
+    }
+
+    /// Stores a copy of what this node has forwarded. If that call has ended, its value is gone, and the
+    /// copy fares like one that there is no room for.
+    fn store_kept_value(
+        &self,
+        link: &Link,
+        write: &ChainedWrite<'_>,
+        now: Timestamp,
+    ) -> (CopyOutcome, Vec<u8>) {
+        let value = self.worker.rpc().kept_value(write.reply.to);
+        let items = write.copies.items.iter().map(|item| match &value {
+            Some(value) => {
+                ReplicaItem { body: item.body.map(|body| ReplicaBody { value, ..body }), ..*item }
+            }
+            None => without_value(item),
+        });
+        let (outcome, late) =
+            self.store_all(link, &Replicate { items: items.collect(), ..write.copies }, now);
+        (if value.is_some() { outcome } else { outcome.max(CopyOutcome::NoRoom) }, late)
+    }
+
+    /// Returns the worst outcome, and the encoded hashes of the late copies.
+    fn store_all(
+        &self,
+        link: &Link,
+        message: &Replicate<'_>,
+        now: Timestamp,
+    ) -> (CopyOutcome, Vec<u8>) {
         if !self.worker.router().accepts_copies_from(link.node()) {
-            return acknowledge(link, message.call, false);
+            return (CopyOutcome::Refused, Vec::new());
         }
         let is_trusted = self.trust.admits(link.node(), message.sequence);
         let mut executor = Executor::new(&self.worker);
@@ -77,15 +130,7 @@ impl CopyReceiver {
         }
         // No client waits for the invalidations that the copies may have caused.
         drop(executor.finish());
-        let call = message.call;
-        match worst {
-            CopyOutcome::Accepted => acknowledge(link, call, true),
-            CopyOutcome::Late => {
-                respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &late }));
-            }
-            CopyOutcome::NoRoom => respond(link, &Message::NoRoom(call)),
-            CopyOutcome::Refused => acknowledge(link, call, false),
-        }
+        (worst, late)
     }
 
     /// A trusted node's value needs a closer look if two nodes may be writing its key apart.
@@ -145,6 +190,17 @@ enum CopyOutcome {
     Late,
     NoRoom,
     Refused,
+}
+
+impl CopyOutcome {
+    fn answer(self, call: u32, late: &[u8]) -> Message<'_> {
+        match self {
+            Self::Accepted => Message::Ack(Ack { call, accepted: true }),
+            Self::Late => Message::SyncAnswer(SyncAnswer { call, bytes: late }),
+            Self::NoRoom => Message::NoRoom(call),
+            Self::Refused => Message::Ack(Ack { call, accepted: false }),
+        }
+    }
 }
 
 /// Turns a copy into a tombstone that removes older values, and loses to the item itself.

@@ -149,7 +149,7 @@ impl RequestServer {
                 }
             }
         }
-        replies.finish()
+        replies.finish_call(link, message)
     }
 
     /// Sends the replies whose copies were acknowledged, or are overdue.
@@ -168,7 +168,10 @@ impl RequestServer {
                 if let Some(copies) = job.replies.copies() {
                     self.record_wait(copies);
                 }
-                send_replies(&job.link, job.call, &job.replies.into_replies());
+                match job.replies.completed_chain() {
+                    Some(chain) => chain.confirm(&job.link),
+                    None => send_replies(&job.link, job.call, &job.replies.into_replies()),
+                }
             } else {
                 self.jobs.insert(number, job);
             }

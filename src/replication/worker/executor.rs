@@ -4,6 +4,7 @@
 use super::change::{Replaced, change_of};
 use crate::copies::WrittenItem;
 use crate::copies::batch::{CopiedWrite, CopyBatch, SentCopies};
+use crate::copies::chain::Chain;
 use crate::worker::Worker;
 use ringcached_calls::CallSet;
 use ringcached_cluster::{ClusterView, PlacedKey};
@@ -57,13 +58,19 @@ impl<'a> Executor<'a> {
     #[inline]
     #[must_use]
     pub fn finish(mut self) -> Option<SentCopies> {
-        self.send_copies()
+        self.send_copies(None)
+    }
+
+    /// See [`CopyBatch::sole_replica`].
+    pub(super) fn sole_replica(&self) -> Option<NodeId> {
+        self.copies.as_ref()?.sole_replica()
     }
 
     #[inline(never)]
-    fn send_copies(&mut self) -> Option<SentCopies> {
+    pub(super) fn send_copies(&mut self, chain: Option<&Chain>) -> Option<SentCopies> {
         let copies = self.copies.take().filter(|copies| !copies.is_empty())?;
-        Some(self.worker.send_copies(&copies, self.worker.batch.sequence.get(), self.now()))
+        let Worker { replicator, rpc, store, batch, .. } = self.worker;
+        Some(replicator.send(rpc, store, &copies, chain, batch.sequence.get(), self.now()))
     }
 
     /// Whether there is anything to send.
@@ -441,7 +448,7 @@ impl Drop for Executor<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.copies.is_some() {
-            self.send_copies();
+            self.send_copies(None);
         }
     }
 }

@@ -3,17 +3,19 @@
 
 use crate::authority::Primary;
 use crate::copies::batch::SentCopies;
+use crate::copies::chain::Chain;
 use crate::worker::Worker;
 use crate::worker::executor::{ExecutedRequest, Executor};
 use ringcached_calls::{CallSet, Replies};
 use ringcached_cluster::PlacedKey;
+use ringcached_links::Link;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{
     Failure, Outcome, Request, Response, Version, Wanted, WantedValue,
 };
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
-use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role};
+use ringcached_wire::{Execute, MirrorRequest, MirrorTerms, Reply, Role};
 use smallvec::SmallVec;
 use std::task::Waker;
 
@@ -99,7 +101,21 @@ impl<'a> ReplyBuilder<'a> {
             replies: self.replies,
             awaited: self.awaited,
             copies: self.executor.finish(),
+            chain: None,
         }
+    }
+
+    /// Finishes another node's call. If possible, the replies go along with the copies. Values do not,
+    /// because they would cross the network three times.
+    pub(crate) fn finish_call(mut self, link: &Link, call: &Execute<'_>) -> PendingReplies {
+        let chain = match self.executor.sole_replica() {
+            Some(replica) if self.replies.value_bytes() == 0 => {
+                Some(Chain::new(self.worker.router.me(), replica, link, call, &self.replies))
+            }
+            _ => None,
+        };
+        let copies = self.executor.send_copies(chain.as_ref());
+        PendingReplies { replies: self.replies, awaited: self.awaited, copies, chain }
     }
 
     /// Answers the usual read with the same lookup that finds out whether its value fits.
@@ -280,6 +296,7 @@ pub struct PendingReplies {
     replies: Replies,
     awaited: AwaitedCopies,
     copies: Option<SentCopies>,
+    chain: Option<Chain>,
 }
 
 impl PendingReplies {
@@ -296,6 +313,12 @@ impl PendingReplies {
     /// Whether all copies have been answered or given up on. If not, `waker` is woken then.
     pub fn is_over(&self, waker: &Waker) -> bool {
         self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
+    }
+
+    /// The chain of the replies, if the replica has passed them on.
+    pub(crate) fn completed_chain(&self) -> Option<&Chain> {
+        let chain = self.chain.as_ref()?;
+        self.copies.as_ref()?.completion.succeeded(0).then_some(chain)
     }
 
     /// The final replies. A write fails unless all live owners have acknowledged it.

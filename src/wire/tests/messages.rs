@@ -1,13 +1,14 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
-    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
-    ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate, KeepJournal,
-    KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms, NamespacesNotice,
-    OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
-    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
-    SampledAccesses, SyncAnswer, SyncDone, TargetProgress, append_frame,
+    Ack, Announce, ApplyPhase, CallAddress, ChainedReply, ChainedWrite, Clocks, CompareDigests,
+    CompareItems, DecodeError, EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush,
+    FlushProposal, ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate,
+    KeepJournal, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms,
+    NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
+    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
+    append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -192,8 +193,23 @@ pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static s
         .into_iter()
         .chain(golden_sync_and_reports())
         .chain(golden_mirrors())
+        .chain(golden_chain())
         .chain(golden_forecast())
         .chain(golden_outbox())
+}
+
+/// The messages by which a replica answers a forwarded write.
+fn golden_chain() -> Vec<(Message<'static>, &'static str)> {
+    let to = CallAddress { primary: 1, lane: 2, call: 3, deadline_ms: 4 };
+    let reply = ChainedReply { to, executed: b"ok" };
+    let copies = Replicate { call: 5, floor: 6, current_until: 7, sequence: 8, items: Vec::new() };
+    vec![
+        (
+            Message::ChainedWrite(ChainedWrite { copies, caller: 9, omits_value: true, reply }),
+            r"\x0f\x00\x00\x00\x1d\x05\x06\x07\x08\x00\t\x01\x01\x02\x03\x04\x02ok",
+        ),
+        (Message::ChainedReply(reply), r"\x08\x00\x00\x00\x1e\x01\x02\x03\x04\x02ok"),
+    ]
 }
 
 /// The messages by which nodes keep their mirrors current.
@@ -461,8 +477,11 @@ fn heap_bytes(message: &Message<'_>) -> usize {
             execute.requests.capacity() * size_of::<ForwardedRequest<'_>>()
         }
         Message::Executed(executed) => executed.replies.capacity() * size_of::<Reply<&[u8]>>(),
-        Message::Replicate(replicate) => replicate.items.capacity() * size_of::<ReplicaItem<'_>>(),
+        Message::Replicate(copies) | Message::ChainedWrite(ChainedWrite { copies, .. }) => {
+            copies.items.capacity() * size_of::<ReplicaItem<'_>>()
+        }
         Message::Ack(_)
+        | Message::ChainedReply(_)
         | Message::LeaseRequest(_)
         | Message::Announce(_)
         | Message::SyncDone(_)

@@ -1,6 +1,7 @@
 //! Scripted tests on the simulated cluster, one file per feature.
 
 pub(crate) mod catch_up;
+mod chained_writes;
 pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
 pub(crate) mod deadline;
