@@ -5,7 +5,6 @@ pub(crate) mod crawler;
 mod lane;
 pub(crate) mod link_log;
 pub(crate) mod metrics;
-pub(crate) mod priority;
 mod transfer;
 pub(crate) mod worker;
 

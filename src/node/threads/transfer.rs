@@ -4,7 +4,6 @@
 //! The thread also purges the slots that the node has given up. It runs at low priority, so it takes
 //! what CPU time the workers leave.
 
-use super::priority::lower_priority;
 use crate::threads::lane::LaneHandler;
 use crate::wiring::NodeParts;
 use ringcached_links::{Lane, LaneLinks};
@@ -19,6 +18,11 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 use tracing::error;
 
+/// When all threads are busy, Linux gives this one a tenth of the time of a normal one. With
+/// less, transfers take longer, and the thread is more often preempted while it holds a lock of the
+/// store. With more, requests queue up behind it. Decision 15 has the figures.
+const TRANSFER_NICE: i32 = 10;
+
 /// Starts the thread, which ends when its lane does.
 pub(crate) fn start(
     lane: Lane,
@@ -26,7 +30,8 @@ pub(crate) fn start(
     node: Arc<NodeParts>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        lower_priority();
+        // If the priority cannot be lowered, the thread runs at the normal one.
+        let _ = rustix::process::nice(TRANSFER_NICE);
         let builder =
             Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
         match builder {

@@ -1,7 +1,10 @@
-//! Slot transfers use a link of their own.
+//! Slot transfers use a link of their own, and share a busy machine with other work.
 
 use crate::support::cluster::Cluster;
 use crate::support::transfers::{KEYS, VALUE_BYTES, peer_stat, read_all, write_all};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 #[test]
 #[ignore = "full suite"]
@@ -33,4 +36,24 @@ fn transfers_run_at_a_lower_priority_than_workers() {
         stat.split(' ').nth(18).unwrap().parse::<i32>().unwrap()
     };
     assert_eq!(nice_of("transfer"), (nice_of("worker-1") + 10).min(19));
+}
+
+/// `.ci/nextest.toml` runs this test alone. The nodes are in the same session as the busy loops, so
+/// Linux's autogroups don't shield them.
+#[test]
+#[ignore = "full suite"]
+fn empty_nodes_join_quickly_on_a_starved_machine() {
+    let mut cluster = Cluster::builder().nodes(1).profile("lan").start();
+    // The loops end when this is dropped, even if the test fails.
+    let running = Arc::new(());
+    for _ in 0..4 * thread::available_parallelism().unwrap().get() {
+        let running = Arc::downgrade(&running);
+        thread::spawn(move || while running.strong_count() > 0 {});
+    }
+    for number in 1..5 {
+        let began = Instant::now();
+        cluster.start_node(number);
+        let took = began.elapsed();
+        assert!(took <= Duration::from_secs(5), "node {number} took {took:?} to join");
+    }
 }

@@ -2,20 +2,18 @@
 
 use super::events::{ControlEvent, EventQueue};
 use crate::shutdown::StopOnPanic;
-use crate::threads::priority::lower_priority;
 use ringcached_cluster::RingBuild;
 use std::sync::Arc;
 use std::thread;
 
-/// Builds ring tables on a low-priority thread, and puts them into `events`. In a ring change all
-/// nodes build at once, while clients still send requests.
+/// Builds ring tables on a new thread, and puts them into `events`. The thread has normal priority,
+/// because its work is short and the whole ring change waits for it.
 pub(crate) fn start_build(build: RingBuild, events: &Arc<EventQueue>, guard: StopOnPanic) {
     let task = build.clone();
     let to = Arc::clone(events);
     let run = move || {
         // Without the tables, this node would never apply another ring.
         let _guard = guard;
-        lower_priority();
         to.put(ControlEvent::RingsBuilt(task.build().into()));
     };
     if thread::Builder::new().name("ring-builder".to_owned()).spawn(run).is_err() {
