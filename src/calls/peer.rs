@@ -374,7 +374,10 @@ impl Peer {
     pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
         let mut overdue = Vec::new();
         let workers = 1..self.links.len() - 1;
-        for (lane, mut state) in self.lock_all().enumerate() {
+        // The transfer thread has a low priority, and may be preempted for long while it holds its
+        // link. Leases must not wait for that, so the link is then left to a later tick.
+        let bulk = self.links.last().into_iter().filter_map(try_lock);
+        for (lane, mut state) in self.lanes().chain(bulk).enumerate() {
             let link = state.link.clone();
             let mut expired = state.calls.overdue(now);
             let is_dead = !expired.is_empty() && state.is_slow(now, CALL_MS);
@@ -478,6 +481,11 @@ fn lock(link: &PeerLink) -> LockedCalls<'_> {
     LockedCalls { state, copies: link }
 }
 
+fn try_lock(link: &PeerLink) -> Option<LockedCalls<'_>> {
+    let state = link.state.try_lock().ok()?;
+    Some(LockedCalls { state, copies: link })
+}
+
 /// The start of a call in Unix milliseconds.
 fn started_ms(call: &Call) -> u64 {
     call.deadline.unix_ms().saturating_sub(CALL_MS)
@@ -525,6 +533,16 @@ mod tests {
             Ok(())
         };
         peer.call(0, call, send).map(|()| number)
+    }
+
+    #[test]
+    fn a_tick_does_not_wait_for_the_transfer_thread() {
+        let peer = Arc::new(Peer::new(NodeId(2), 1));
+        let _sending = lock(peer.links.last().unwrap());
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let ticking = Arc::clone(&peer);
+        std::thread::spawn(move || sender.send(ticking.tick(Timestamp::default()).len()));
+        assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(0));
     }
 
     #[test]
