@@ -687,7 +687,8 @@ impl ControlLoop {
                 ControlEffect::LogWritesAccepted(false, seen) => {
                     log_refused_writes(seen, &self.settings);
                 }
-                ControlEffect::LogPhaseWait(waits) => warn!("{}", waits_line(&waits)),
+                // Moving data takes time. The health check warns if none is moving.
+                ControlEffect::LogPhaseWait(waits) => info!("{}", waits_line(&waits)),
                 ControlEffect::LogRefusedPlan(epoch, flaw) => {
                     error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
                 }
