@@ -93,6 +93,7 @@ fn wait_for_outcome(
     let mut progress = ProgressDisplay::new(None);
     progress.start_step("of its keys handed over".to_owned());
     let paused = watch_paused_nodes(operator);
+    let mut percent = 0_u64;
     loop {
         if let Some(nodes) = paused.try_iter().last() {
             progress.print(format_args!(
@@ -104,7 +105,9 @@ fn wait_for_outcome(
             return Ok(Some(latest.state));
         }
         if let Some(share) = latest.share_done {
-            progress.set_done((share * 100.0) as u64);
+            // The share covers only running transfers, so it falls when one ends or is repeated.
+            percent = percent.max((share * 100.0) as u64);
+            progress.set_done(percent);
         }
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let left_ms = left.map_or(POLL_MS, |left| left.as_millis() as u64);

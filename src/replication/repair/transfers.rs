@@ -72,6 +72,8 @@ impl TransferProgress {
     /// Updates the estimate after a part of the memory was scanned.
     fn update_progress(&mut self, share_done: f64, elapsed: Duration) {
         let took_s = elapsed.as_secs_f64();
+        // The estimate dips when a pass lists more items ahead, or when the store grows.
+        let share_done = share_done.max(self.share_done);
         self.share_done = share_done;
         self.bytes_per_s = (self.bytes as f64 / took_s.max(0.001)) as u64;
         self.left_s = (share_done > 0.0).then(|| took_s * (1.0 - share_done).max(0.0) / share_done);
@@ -235,5 +237,20 @@ impl SyncScope {
     #[must_use]
     pub fn all_of(slots: SlotSet) -> Self {
         Self { differing: slots.clone(), slots, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_never_runs_backwards() {
+        let mut progress = TransferProgress::new(NodeId(2), 1);
+        let percentages = [0.5, 0.25, 0.75].map(|estimate| {
+            progress.update_progress(estimate, Duration::from_secs(1));
+            (progress.share_done * 100.0) as u64
+        });
+        assert_eq!(percentages, [50, 50, 75]);
     }
 }
