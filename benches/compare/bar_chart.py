@@ -29,19 +29,23 @@ def draw(title, subtitle, colours, panels):
     """`colours` maps the name of each series to its colour."""
     width = MARGIN + len(panels) * (PANEL_WIDTH + MARGIN)
     height = max(panel.height() for panel in panels)
-    parts = [
-        text(MARGIN, 36, title, size=20, weight=600),
-        text(MARGIN, 58, subtitle, colour=MUTED_INK),
-        *legend(colours),
-    ]
+    parts = []
     for number, panel in enumerate(panels):
         parts += draw_panel(panel, MARGIN + number * (PANEL_WIDTH + MARGIN), height, colours)
+    return picture(title, subtitle, colours, parts, width, HEADER_HEIGHT + height + MARGIN)
+
+
+def picture(title, subtitle, colours, parts, width, height):
+    """Puts the title and the legend above `parts`, which start at `HEADER_HEIGHT`."""
     return "\n".join(
         [
-            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {HEADER_HEIGHT + height + MARGIN}" '
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
             'role="img" font-family="system-ui, Helvetica, Arial, sans-serif">',
             f"<title>{escape(title)}</title>",
             '<rect width="100%" height="100%" rx="8" fill="#fff"/>',
+            text(MARGIN, 36, title, size=20, weight=600),
+            text(MARGIN, 58, subtitle, colour=MUTED_INK),
+            *legend(colours),
             *parts,
             "</svg>\n",
         ]

@@ -12,12 +12,11 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 
 import measure
 from harness import ROOT, Cluster, network, note, script, table
 from harness.process import output
-from measure import spread
+from measure import IDLE_AFTER_S, packets_sent, spread
 
 MEASUREMENTS = ["cost", "delay", "idle"]
 SMALL = "--key-prefix small: --keys 10k --value-bytes 100 --threads 1"
@@ -25,8 +24,6 @@ LARGE = "--key-prefix large: --keys 100 --value-bytes 1000000 --threads 1"
 MEDIUM_BYTES = 100_000
 MEDIUM = f"--key-prefix medium: --keys 500 --value-bytes {MEDIUM_BYTES} --threads 1"
 READS = "--reads 100% --warm-up 200ms"
-# Long enough for the links to find their packet size, and for gossip to die down.
-IDLE_AFTER_S = 10
 # One period of the workers' keep-alives.
 IDLE_S = 25
 
@@ -114,15 +111,6 @@ def delay(read, rounds):
         ["Reads of 1 MB", "Their rate", "p99", "Over none"],
         rows,
     )
-
-
-def packets_sent():
-    names, values = (
-        line.split()
-        for line in Path("/proc/net/snmp").read_text().splitlines()
-        if line.startswith("Udp:")
-    )
-    return int(values[names.index("OutDatagrams")])
 
 
 def idle(program, sizes):

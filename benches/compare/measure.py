@@ -19,6 +19,8 @@ MIB = 1 << 20
 RUN_TIMEOUT_S = 900
 # A full memcached occasionally rejects a set as out of memory.
 ERROR_SHARE_MAX = 0.01
+# Long enough for the links to find their packet size, and for gossip to die down.
+IDLE_AFTER_S = 10
 
 
 def load_generator(server):
@@ -45,7 +47,7 @@ def merge_options(lines):
     options = {}
     for word in " ".join(lines).split():
         if word.startswith("--"):
-            words = options[word] = []
+            words = options[word.partition("=")[0]] = []
         words.append(word)
     return [word for words in options.values() for word in words]
 
@@ -61,6 +63,16 @@ def pinned(cores):
         yield
     finally:
         os.sched_setaffinity(0, allowed)
+
+
+def packets_sent(pid="self"):
+    """The UDP datagrams so far, in the network namespace of a process."""
+    names, values = (
+        line.split()
+        for line in Path(f"/proc/{pid}/net/snmp").read_text().splitlines()
+        if line.startswith("Udp:")
+    )
+    return int(values[names.index("OutDatagrams")])
 
 
 def append_json(file, record):
@@ -82,6 +94,17 @@ def print_conditions(*programs):
     versions = ", ".join(f"{Path(program).name} {version(program)}" for program in programs)
     print(f"`{shlex.join(sys.argv)}`: {versions}.")
     print(f"{machine()}, Linux {platform.release()}, {time.strftime('%Y-%m-%d')}.")
+
+
+def replace_figures(page, script, figures):
+    """Replaces the part of a page that is marked as made by `script`."""
+    marked = re.compile(
+        rf"(<!-- made by benches/compare/{script} -->\n).*?(<!-- end -->)", re.DOTALL
+    )
+    text, count = marked.subn(lambda found: f"{found[1]}{figures}\n{found[2]}", page.read_text())
+    if count != 1:
+        raise Failed(f"{page} does not say where the figures of {script} go")
+    page.write_text(text)
 
 
 def spread(values, digits=2):

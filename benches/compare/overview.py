@@ -5,13 +5,12 @@ full and evicting, items have a TTL, and keys follow a Zipf distribution.
 """
 
 import dataclasses
-import re
 import time
 
 import bar_chart
-from harness import ROOT, Failed, network
+from harness import ROOT, network
 from harness.script import markdown_table
-from measure import MIB, machine, spread, version
+from measure import MIB, machine, replace_figures, spread, version
 from rounds import CPU, Contender, Data, Row, Suite
 from sides import (
     SHARDS,
@@ -98,7 +97,7 @@ def compare(options):
         text = "\n\n".join([*tables, conditions()])
         print(f"\n{text}")
         if options.write:
-            replace_tables(ROOT / page, text)
+            replace_figures(ROOT / page, "servers.py", text)
     if options.write:
         (ROOT / "docs/pictures/comparison.svg").write_text(chart(single, cluster))
 
@@ -168,13 +167,3 @@ def chart(single, cluster):
             panel("Three servers (ringcached keeps two copies)", cluster),
         ],
     )
-
-
-def replace_tables(page, tables):
-    marked = re.compile(
-        r"(<!-- made by benches/compare/servers.py -->\n).*?(<!-- end -->)", re.DOTALL
-    )
-    text, count = marked.subn(lambda found: f"{found[1]}{tables}\n{found[2]}", page.read_text())
-    if count != 1:
-        raise Failed(f"{page} does not say where the tables go")
-    page.write_text(text)
