@@ -5,6 +5,7 @@ import statistics
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import cached_property
 from pathlib import Path
 
 from harness import Client, Cluster, Failed, Node, Process, note
@@ -14,6 +15,8 @@ from measure import MIB, append_json, run_load
 
 SHARDS = 3
 ATTEMPTS_MAX = 3
+REDIS_SLOTS = 16_384
+VALKEY_OVERHEAD_MB = 4
 
 
 class Testbed(ExitStack):
@@ -103,6 +106,7 @@ class Memcached(Server):
 class Redis(Server):
     name = "Redis"
     program = "redis-server"
+    cli = "redis-cli"
     load_options = "--protocol redis"
 
     @classmethod
@@ -110,6 +114,7 @@ class Redis(Server):
         host = testbed.new_host()
         line = (
             f"--bind {host.ip} --port {host.client_port} --cluster-port {host.peer_port} "
+            f"--cluster-announce-ip {host.ip} "
             f"--protected-mode no --maxclients {testbed.connections} "
             f"--maxmemory {int(testbed.memory_mb * MIB)} --maxmemory-policy allkeys-lfu {flags}"
         )
@@ -121,18 +126,38 @@ class Redis(Server):
     def evictions(self):
         return int(re.search(r"evicted_keys:(\d+)", self._ask("info stats"))[1])
 
-    def has_joined(self):
-        role = self._ask("info replication")
-        linked = "connected_slaves:1" if "role:master" in role else "master_link_status:up"
-        return linked in role and "cluster_state:ok" in self._ask("cluster info")
+    def take_slots(self, shard, shards):
+        first, end = (REDIS_SLOTS * number // shards for number in (shard, shard + 1))
+        self._ask(f"cluster set-config-epoch {shard + 1}")
+        self._ask(f"cluster addslotsrange {first} {end - 1}")
+
+    def meet(self, others):
+        for other in others:
+            self._ask(f"cluster meet {other.address.replace(':', ' ')} {other.bus_port}")
+
+    @cached_property
+    def bus_port(self):
+        return self._ask("config get cluster-port").split()[1]
+
+    def node_id(self):
+        return self._ask("cluster myid").strip()
+
+    def replicate(self, primary):
+        node_id = primary.node_id()
+        self.wait_until_reports("cluster nodes", node_id)
+        self._ask(f"cluster replicate {node_id}")
+
+    def wait_until_reports(self, command, text):
+        self.process.wait_until(f"reports {text}", lambda: text in self._ask(command))
 
     def _ask(self, command):
-        return output(["redis-cli", "-u", f"redis://{self.address}", *command.split()])
+        return output([self.cli, "-e", "-u", f"redis://{self.address}", *command.split()])
 
 
 class Valkey(Redis):
     name = "Valkey"
     program = "valkey-server"
+    cli = "valkey-cli"
 
 
 class Twemproxy(Server):
@@ -230,20 +255,67 @@ class ShardedSide(Side):
     """
 
     def _send(self, load, limits):
+        entries = self._entries()
+
         def send(shard):
-            return self._send_to(self.servers[shard], [*load, f"--key-prefix {shard}:"], limits)
+            return self._send_to(entries[shard], [*load, f"--key-prefix {shard}:"], limits)
 
         before_s = self._cpu_s()
-        with ThreadPoolExecutor() as pool:
-            runs = list(pool.map(send, range(len(self.servers))))
+        with ThreadPoolExecutor(len(entries)) as pool:
+            runs = list(pool.map(send, range(len(entries))))
         used_s = self._cpu_s() - before_s
+        operations = sum(run["operations"] for run in runs)
         return {
-            "server_cpu_us_per_op": used_s * 1e6 / sum(run["operations"] for run in runs),
+            "operations": operations,
+            "server_cpu_us_per_op": used_s * 1e6 / operations,
             "hit_ratio": statistics.mean(run["hit_ratio"] or 0 for run in runs),
         }
 
+    def _entries(self):
+        return self.servers
+
     def _cpu_s(self):
         return sum(server.process.cpu_s() for server in self.servers)
+
+
+class ProxiedSide(ShardedSide):
+    """The load goes to `proxies`, whose CPU time counts too."""
+
+    def __init__(self, testbed, name, servers, proxies):
+        super().__init__(testbed, name, servers)
+        self._proxies = proxies
+
+    def is_full(self):
+        # Ketama is so uneven that a server may have room while the others evict.
+        return any(server.evictions() for server in self.servers)
+
+    def _entries(self):
+        return self._proxies
+
+    def _cpu_s(self):
+        return super()._cpu_s() + sum(proxy.process.cpu_s() for proxy in self._proxies)
+
+
+class SlottedSide(Side):
+    """A Redis or Valkey Cluster in which each primary gets the load of a `ShardedSide`'s server.
+
+    One load generator serves all of them, and gives each its own thread, connections and keys.
+    """
+
+    def __init__(self, testbed, name, primaries, replicas):
+        super().__init__(testbed, name, primaries + replicas)
+        self._primaries = primaries
+
+    def is_full(self):
+        return all(server.evictions() for server in self._primaries)
+
+    def _send(self, load, limits):
+        for_all = re.sub(
+            r"(--(?:keys|connections|threads|requests)) (\d+)",
+            lambda found: f"{found[1]} {int(found[2]) * len(self._primaries)}",
+            " ".join(load),
+        )
+        return super()._send([for_all, "--ring=primary"], limits)
 
 
 def ringcached_cluster(testbed, write_ack):
@@ -257,14 +329,14 @@ def ringcached_cluster(testbed, write_ack):
     )
 
 
-def sharded_ringcached(testbed):
+def sharded_ringcached(testbed, shards=SHARDS):
     """The nodes get twice the memory, so that two copies leave them room for the same data."""
-    cluster = start_cluster(testbed, "-m", 2 * testbed.memory_mb)
+    cluster = start_cluster(testbed, "-m", min(shards, 2) * testbed.memory_mb, shards=shards)
     return ShardedSide(testbed, Ringcached.name, servers_of(cluster), cluster=cluster)
 
 
-def sharded_memcached(testbed):
-    return ShardedSide(testbed, Memcached.name, [Memcached.start(testbed) for _ in range(SHARDS)])
+def sharded_memcached(testbed, shards=SHARDS):
+    return ShardedSide(testbed, Memcached.name, [Memcached.start(testbed) for _ in range(shards)])
 
 
 def proxied_memcached(testbed):
@@ -272,24 +344,55 @@ def proxied_memcached(testbed):
     return Side(testbed, Twemproxy.name, [Twemproxy.start(testbed, backends), *backends])
 
 
+def sharded_proxies(testbed, shards):
+    """As many proxies as servers, because a proxy has only one thread."""
+    backends = [Memcached.start(testbed) for _ in range(shards)]
+    proxies = [Twemproxy.start(testbed, backends) for _ in range(shards)]
+    return ProxiedSide(testbed, Twemproxy.name, backends, proxies)
+
+
 def redis_cluster(testbed):
     """Three primaries with one replica each."""
-    flags = "--cluster-enabled yes --repl-diskless-sync-delay 0 --maxmemory 0 --maxmemory-policy noeviction"
-    servers = [Redis.start(testbed, flags) for _ in range(2 * SHARDS)]
-    addresses = [server.address for server in servers]
-    output(
-        ["redis-cli", "--cluster", "create", *addresses, "--cluster-replicas", 1, "--cluster-yes"]
-    )
+    flags = "--maxmemory 0 --maxmemory-policy noeviction"
+    primaries, replicas = start_primaries_and_replicas(testbed, Redis, SHARDS, flags)
+    return Side(testbed, "Redis Cluster", primaries + replicas, fill_options="--ring=primary")
+
+
+def sharded_valkey(testbed, shards):
+    # Unlike `-m`, its limit covers the whole heap, including a backlog that is 10 MB by default.
+    flags = f"--maxmemory {testbed.memory_mb + VALKEY_OVERHEAD_MB}mb --repl-backlog-size 256kb"
+    servers = start_primaries_and_replicas(testbed, Valkey, shards, flags)
+    return SlottedSide(testbed, "Valkey Cluster", *servers)
+
+
+def start_primaries_and_replicas(testbed, kind, shards, flags):
+    """A lone primary gets no replica, like a lone node of ours.
+
+    `redis-cli --cluster create` would refuse fewer than three primaries.
+    """
+    flags = f"--cluster-enabled yes --repl-diskless-sync-delay 0 {flags}"
+    primaries = [kind.start(testbed, flags) for _ in range(shards)]
+    replicas = [kind.start(testbed, flags) for _ in range(shards)] if shards > 1 else []
+    servers = primaries + replicas
+    for shard, primary in enumerate(primaries):
+        primary.take_slots(shard, shards)
+    for shard, primary in enumerate(primaries):
+        primary.meet(servers[shard + 1 :])
+    for shard, replica in enumerate(replicas):
+        # Where servers share hosts, this keeps a replica away from its primary.
+        replica.replicate(primaries[shard - 1])
+    for replica in replicas:
+        replica.wait_until_reports("info replication", "master_link_status:up")
     for server in servers:
-        server.process.wait_until("joins the cluster", server.has_joined)
-    return Side(testbed, "Redis Cluster", servers, fill_options="--ring=primary")
+        server.wait_until_reports("cluster info", "cluster_state:ok")
+    return primaries, replicas
 
 
-def start_cluster(testbed, *flags):
+def start_cluster(testbed, *flags, shards=SHARDS):
     cluster = testbed.enter_context(
         Cluster(testbed.options.ringcached, "--copies=2", *testbed.limit_flags(), *flags)
     )
-    for _ in range(SHARDS):
+    for _ in range(shards):
         cluster.add(host=testbed.new_host())
     cluster.wait_until_settled()
     return cluster
