@@ -141,6 +141,7 @@ pub(crate) fn recorder_parts(
         store: Arc::clone(&parts.store),
         view: parts.view.clone(),
         clock: Arc::clone(&parts.clock),
+        cluster_clock: parts.cluster_clock.clone(),
         authority: Arc::clone(&parts.authority),
         peers: Arc::clone(&parts.peers),
         work: parts.work.clone(),

@@ -14,7 +14,9 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    pub(crate) fn new(clock: &Arc<Clock>, store: &Arc<Store>) -> Self {
+    /// The time of this store's versions, which advances with this clock.
+    #[must_use]
+    pub fn new(clock: &Arc<Clock>, store: &Arc<Store>) -> Self {
         Self { clock: Arc::clone(clock), store: Arc::clone(store) }
     }
 

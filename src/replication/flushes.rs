@@ -5,6 +5,7 @@
 //! every flush moves the versions ahead of the time: while one application's flush is on its way, no
 //! node can tell how high the versions of another application's items are elsewhere.
 
+use crate::cluster_clock::ClusterClock;
 use crate::copies::journal_queue::JournalQueue;
 use crate::repair::Repairs;
 use crate::router::SharedView;
@@ -39,6 +40,7 @@ pub struct Flushes {
     store: Arc<Store>,
     view: SharedView,
     clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
     peers: Arc<Peers>,
     journal: Arc<JournalQueue>,
     remotes: Arc<Remotes>,
@@ -62,6 +64,7 @@ impl Flushes {
             store: Arc::clone(store),
             view: view.clone(),
             clock: Arc::clone(clock),
+            cluster_clock: ClusterClock::new(clock, store),
             peers: Arc::clone(peers),
             journal: Arc::clone(journal),
             remotes: Arc::clone(remotes),
@@ -126,8 +129,7 @@ impl Flushes {
 
     /// The terms of a first round that begins now.
     pub fn proposal(&self, order: &FlushOrder) -> FlushProposal {
-        let deadline_ms =
-            self.store.versions().version_time(self.clock.now()).unix_ms() + PROPOSAL_MS;
+        let deadline_ms = self.cluster_clock.unix_ms() + PROPOSAL_MS;
         FlushProposal { deadline_ms, queued: order.queued }
     }
 
@@ -214,7 +216,7 @@ impl Flushes {
         list: &[u8],
         proposal: FlushProposal,
     ) -> Option<Version> {
-        let time = self.store.versions().version_time(self.clock.now());
+        let time = self.cluster_clock.now();
         if time.unix_ms() > proposal.deadline_ms {
             self.apply(list);
             return None;

@@ -20,7 +20,8 @@ use ringcached_cluster::epochs::{
 use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{
-    Authority, JournalQueue, MissedWrites, Readers, Repairs, SharedView, Trust, WorkInFlight,
+    Authority, ClusterClock, JournalQueue, MissedWrites, Readers, Repairs, SharedView, Trust,
+    WorkInFlight,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -72,6 +73,7 @@ pub(crate) struct RecorderHandles {
     pub(crate) store: Arc<Store>,
     pub(crate) view: SharedView,
     pub(crate) clock: Arc<Clock>,
+    pub(crate) cluster_clock: ClusterClock,
     pub(crate) authority: Arc<Authority>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) work: WorkInFlight,
@@ -360,8 +362,7 @@ impl EpochRecorder {
             self.epochs.close_unused();
         }
         let Some(terms) = terms else { return self.epochs.close() };
-        self.epochs
-            .open(terms, self.handles.store.versions().version_time(self.handles.clock.now()));
+        self.epochs.open(terms, self.handles.cluster_clock.now());
         self.opened_at = now;
         self.journaling.start_over();
         self.journaling.enter(&mut self.epochs, now, out);

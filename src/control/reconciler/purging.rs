@@ -8,7 +8,7 @@ use ringcached_cluster::ClusterView;
 use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
-use ringcached_replication::{Mirrors, Repairs, SharedView, Trust};
+use ringcached_replication::{ClusterClock, Mirrors, Repairs, SharedView, Trust};
 use ringcached_store::{DropReason, Store};
 use ringcached_sync::SlotSet;
 use ringcached_telemetry::{Clock, Watchers};
@@ -21,6 +21,7 @@ pub(crate) struct Purging {
     store: Arc<Store>,
     view: SharedView,
     clock: Arc<Clock>,
+    cluster_clock: ClusterClock,
     repairs: Arc<Repairs>,
     trust: Arc<Trust>,
     mirrors: Arc<Mirrors>,
@@ -61,6 +62,7 @@ impl Purging {
             store: Arc::clone(store),
             view: view.clone(),
             clock: Arc::clone(clock),
+            cluster_clock: ClusterClock::new(clock, store),
             repairs: Arc::clone(repairs),
             trust: Arc::clone(trust),
             mirrors: Arc::clone(mirrors),
@@ -126,9 +128,7 @@ impl Purging {
         self.returned = self.returned.without(&kept);
         let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
         if adopts_slots || !known.has_own_items() {
-            self.repairs.set_incomplete_below(Version::start_of(
-                self.store.versions().version_time(self.clock.now()),
-            ));
+            self.repairs.set_incomplete_below(Version::start_of(self.cluster_clock.now()));
         }
         self.kept = kept;
         self.borrowed = borrowed;
