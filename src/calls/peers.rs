@@ -227,7 +227,7 @@ impl Peers {
     }
 
     /// Like [`Self::tell`], for news that can wait for the next packet. Leases are renewed on the same
-    /// link, so there is one in every eighth of their term.
+    /// link, so there are several in each term.
     pub fn piggyback(&self, node: NodeId, message: &Message<'_>) {
         if let Some(link) = self.first_link(node) {
             _ = link.piggyback(|frame| message.encode(frame));

@@ -27,8 +27,9 @@ use tracing::warn;
 /// succeed.
 pub const PEER_IDLE_MS: u64 = CALL_MS - 500;
 
-/// The interval of keep-alives on the first link to a node, and on those for slot transfers.
-pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// The interval of keep-alives on the first link to a node, and on those for slot transfers. In a local
+/// network, leases are renewed sooner than that, so the first link needs none.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_millis(PEER_IDLE_MS / 3);
 
 /// The interval of keep-alives on the links of workers. These end with the first link to their node,
 /// so they only have to stay in the tables of firewalls, which keep a flow for 30 s or more.

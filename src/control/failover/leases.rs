@@ -11,6 +11,9 @@
 //! learns of it before the lease ends, and goes on alone. When the primary fails, the next primary
 //! learns of it shortly before it may take over, or within that quarter.
 //!
+//! In a large cluster, leases are renewed less often, and are longer by as much as their renewal is
+//! later. So when a node fails, no lease has less time left than it could have in a small one.
+//!
 //! A lease may also cover [reads](super::read_leases). This module asks for that, and keeps the
 //! holder's side of the bargain.
 
@@ -26,8 +29,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A lease is renewed after this fraction of its term.
+/// In a small cluster, a lease is renewed after this fraction of a term.
 const RENEWALS: u32 = 8;
+
+/// A node with more peers than this renews no more leases a second than with this many.
+const PEERS_AT_FULL_RATE: usize = 9;
+
+/// Renewals slow down by at most this factor. A failover may have to outwait a whole lease, which then
+/// lasts a term and a quarter, and that has to fit into the deadline of a request.
+const SLOWDOWN_MAX: usize = 3;
 
 /// The delay before a failed lease request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -42,12 +52,31 @@ pub(crate) struct PrimaryLeases {
     clock: Arc<Clock>,
     read_from: ReadFrom,
     term: Duration,
+    timing: LeaseTiming,
+    /// An earlier process of this node may have granted leases that last until then.
+    inherited_until: Timestamp,
     wants_reads: bool,
     /// The last lease granted to each node.
     granted: BTreeMap<NodeId, GrantedLease>,
     requested: BTreeMap<NodeId, RequestedLease>,
     /// Nodes that are down, and the time before which this node must not take over their slots.
     blocked: BTreeMap<NodeId, Timestamp>,
+}
+
+/// How often a node asks for leases, and how long they last.
+#[derive(Clone, Copy)]
+struct LeaseTiming {
+    interval: Duration,
+    length: Duration,
+}
+
+impl LeaseTiming {
+    fn new(term: Duration, peers: usize) -> Self {
+        let extra_peers =
+            peers.min(SLOWDOWN_MAX * PEERS_AT_FULL_RATE).saturating_sub(PEERS_AT_FULL_RATE);
+        let extension = term / RENEWALS * extra_peers as u32 / PEERS_AT_FULL_RATE as u32;
+        Self { interval: term / RENEWALS + extension, length: (term + extension).min(TERM_MAX) }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +89,9 @@ struct GrantedLease {
 /// The last lease request to one node.
 struct RequestedLease {
     at: Timestamp,
+    /// The lease counts from before the request was sent. The other node counts from later on, so it
+    /// ends later there.
+    length: Duration,
     next: Timestamp,
     /// Whether the answer may cover reads. It may not once they have been given up.
     wants_reads: bool,
@@ -84,6 +116,8 @@ impl PrimaryLeases {
             clock: Arc::clone(clock),
             read_from,
             term,
+            timing: LeaseTiming::new(term, 0),
+            inherited_until: clock.now() + LeaseTiming::new(term, usize::MAX).length,
             wants_reads: false,
             granted: BTreeMap::new(),
             requested: BTreeMap::new(),
@@ -96,17 +130,17 @@ impl PrimaryLeases {
     pub(crate) fn grant(
         &mut self,
         node: NodeId,
-        term: Duration,
+        length: Duration,
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> Timestamp {
         // A node that has stalled must first see that its leases have run out.
         if self.requested.contains_key(&node) && self.authority.may_execute(now) {
-            self.renew(node, now + self.term / RENEWALS / 2, now, out);
+            self.renew(node, now + self.timing.interval / 2, now, out);
         }
-        let term = term.min(TERM_MAX);
-        let until = now + term;
-        let lease = GrantedLease { until, late_until: until + term / LATE_DETECTION };
+        let until = now + length.min(TERM_MAX);
+        let lease =
+            GrantedLease { until, late_until: until + length.min(self.term) / LATE_DETECTION };
         let granted = self.granted.entry(node).or_insert(lease);
         *granted = lease.max(*granted);
         until
@@ -137,7 +171,8 @@ impl PrimaryLeases {
         // A lease that has long expired proves nothing: the node may execute without one, see
         // `owners_hold`.
         let granted = self.granted.remove(&node).filter(|lease| lease.late_until > now);
-        let until = granted.map_or(now + self.term, |lease| lease.until);
+        let until = granted.map_or(now + self.timing.length, |lease| lease.until);
+        let until = until.max(self.inherited_until);
         let blocked = self.blocked.entry(node).or_insert(until);
         *blocked = until.max(*blocked);
         self.requested.remove(&node);
@@ -168,6 +203,7 @@ impl PrimaryLeases {
     /// Renews the leases of all nodes in `live`, which are the other nodes that are alive.
     pub(crate) fn step(&mut self, live: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
         self.blocked.retain(|_, until| *until >= now);
+        self.timing = LeaseTiming::new(self.term, live.len());
         for &node in live {
             self.renew(node, now, now, out);
         }
@@ -175,22 +211,21 @@ impl PrimaryLeases {
 
     /// Takes a node's answer to the last request, and asks again if that is due by this time.
     fn renew(&mut self, node: NodeId, due_by: Timestamp, now: Timestamp, out: &mut EffectQueue) {
-        let first = RequestedLease { at: now, next: now, wants_reads: false, answers: None };
+        let LeaseTiming { interval, length } = self.timing;
+        let first =
+            RequestedLease { at: now, length, next: now, wants_reads: false, answers: None };
         let requested = self.requested.entry(node).or_insert(first);
         if let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) {
             requested.answers = None;
             let leases = self.authority.leases();
-            // The lease counts from before the request was sent. The other node starts its term
-            // later, so it ends later.
-            let until = requested.at + self.term;
+            let until = requested.at + requested.length;
             match outcome {
                 CallOutcome::ReadLeaseGranted if requested.wants_reads => {
                     // In a gap between two leases, the node may have written without telling this one.
                     if !leases.covers_reads_from(node, self.clock.now()) {
                         self.mirrors.invalidate_all();
                     }
-                    leases.set(node, until);
-                    leases.set_reads(node, until);
+                    leases.set_with_reads(node, until);
                 }
                 CallOutcome::Accepted | CallOutcome::ReadLeaseGranted => leases.set(node, until),
                 // The other node considers this node down, or does not know it yet.
@@ -204,14 +239,14 @@ impl PrimaryLeases {
             }
         }
         // One request at a time, unless the answer would come too late to be of use.
-        let is_pending = requested.answers.is_some() && now < requested.at + self.term;
+        let is_pending = requested.answers.is_some() && now < requested.at + requested.length;
         if due_by >= requested.next && !is_pending {
             let wants_reads = self.wants_reads;
-            let term_ms = self.term.as_millis() as u32;
+            let term_ms = length.as_millis() as u32;
             let call = ControlCall::LeaseRequest { term_ms, wants_reads };
             let answers = Some(out.call(vec![node], call, now));
-            let next = now + self.term / RENEWALS;
-            *requested = RequestedLease { at: now, next, wants_reads, answers };
+            let next = now + interval;
+            *requested = RequestedLease { at: now, length, next, wants_reads, answers };
         }
     }
 }
@@ -317,6 +352,36 @@ mod tests {
         assert_eq!([1.2, 1.3, 1.3].map(|at| asks_too(OTHERS[0], at)), [false, true, false]);
         assert!(!asks_too(NodeId(9), 1.3), "no lease is needed from that node");
         assert!(!asks_too(OTHERS[1], 9.0), "this node has stalled");
+    }
+
+    #[test]
+    fn more_peers_make_renewals_rarer_and_leases_longer_by_as_much() {
+        let timings_ms = [2, 9, 18, 27, 99].map(|peers| {
+            let LeaseTiming { interval, length } = LeaseTiming::new(TERM, peers);
+            (interval.as_millis(), length.as_millis())
+        });
+        assert_eq!(
+            timings_ms,
+            [(500, 4000), (500, 4000), (1000, 4500), (1500, 5000), (1500, 5000)]
+        );
+    }
+
+    #[test]
+    fn a_lease_lasts_as_long_as_was_asked_for_although_the_cluster_has_grown() {
+        let (parts, mut leases) = begin();
+        let mut out = EffectQueue::default();
+        leases.step(&OTHERS, s(1.0), &mut out);
+        out.pop_transmit().unwrap().answer(|_, _| CallOutcome::Accepted);
+        leases.step(&(2..50).map(NodeId).collect::<Vec<_>>(), s(1.1), &mut out);
+        let holds = |at| parts.authority.leases().holds_from(OTHERS[0], s(at));
+        assert_eq!([4.9, 5.0].map(holds), [true, false]);
+    }
+
+    #[test]
+    fn a_new_process_outwaits_the_longest_lease_that_the_last_one_may_have_granted() {
+        let (_, mut leases) = begin();
+        leases.peer_down(OTHERS[0], s(0.5));
+        assert_eq!([5.0, 5.1].map(|at| leases.may_take_over(s(at), |_| true)), [false, true]);
     }
 
     #[test]

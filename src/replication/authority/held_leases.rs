@@ -113,7 +113,7 @@ impl HeldLeases {
         self.in_minority.store(in_minority, Ordering::Relaxed);
     }
 
-    /// Sets how long a lease lasts.
+    /// Sets the term, which is the time within which a failed node is normally detected.
     pub fn set_term(&self, term: Duration) {
         self.term_ms.store(term.as_millis() as u64, Ordering::Relaxed);
     }
@@ -121,6 +121,15 @@ impl HeldLeases {
     /// Records until when `node` has granted a lease.
     pub fn set(&self, node: NodeId, until: Timestamp) {
         self.update(|leases| leases.entry(node).or_default().until = until);
+    }
+
+    /// Records until when `node` has granted a lease that covers reads too.
+    pub fn set_with_reads(&self, node: NodeId, until: Timestamp) {
+        self.update(|leases| {
+            let lease = leases.entry(node).or_default();
+            lease.until = until;
+            lease.reads_until = until;
+        });
     }
 
     /// Records until when the lease from `node` covers reads.
