@@ -187,7 +187,9 @@ impl ControlNotice {
             Self::NamespacesWanted(fingerprint) => {
                 peers.tell(to, &Message::Namespaces(NamespacesNotice::Wanted(fingerprint)));
             }
-            Self::Refill(ref hashes) => peers.tell(to, &Message::Refill(RecentReads { hashes })),
+            Self::Refill(ref hashes) => {
+                peers.piggyback(to, &Message::Refill(RecentReads { hashes }));
+            }
             Self::RecentReads(ref hashes) => {
                 peers.piggyback(to, &Message::RecentReads(RecentReads { hashes }));
             }

@@ -469,6 +469,7 @@ impl Controller {
                 let takeover = self.reconciler.takeover_mut();
                 let reply = takeover.grant_lease(node, request, now, &mut self.out);
                 self.out.reply(link, reply);
+                self.clocks.tell_if_due(node, &mut self.out);
             }
             ControlMessage::RevokeReadLease(call) => {
                 self.reconciler.takeover_mut().leases().give_up_reads(node);
@@ -591,7 +592,7 @@ impl Controller {
         self.reconciler.forget_members(now, &mut self.out)
     }
 
-    /// Sends the peers what is due: the time, recent reads, lease requests, syncs and flushes.
+    /// Sends the peers what is due: recent reads, lease requests, syncs and flushes.
     fn keep_peers_up_to_date(&mut self, now: Timestamp) {
         let others = self.reconciler.known().membership().live_others();
         self.clocks.advance(&others, now, &mut self.out);

@@ -7,6 +7,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_replication::ClusterClock;
 use ringcached_report::CLOCK_OFF_MS;
 use ringcached_ring::NodeId;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Milliseconds between two messages by which nodes compare their wall clocks.
@@ -24,6 +25,8 @@ pub(crate) struct ClockWatch {
     me: NodeId,
     /// When this node next sends its peers the time of its machine's clock.
     next_report_at: Timestamp,
+    /// The peers that have yet to get the time in this round.
+    untold: BTreeSet<NodeId>,
     /// How many checks in a row found this machine's clock wrong.
     wrong_checks: u8,
 }
@@ -40,6 +43,7 @@ impl ClockWatch {
             cluster_clock: cluster_clock.clone(),
             peers: Arc::clone(peers),
             next_report_at: now,
+            untold: BTreeSet::new(),
             wrong_checks: 0,
         }
     }
@@ -47,8 +51,16 @@ impl ClockWatch {
     pub(crate) fn advance(&mut self, others: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
         if now >= self.next_report_at {
             self.next_report_at = now.after_ms(CLOCK_SEND_MS);
-            out.tell(others.to_vec(), ControlNotice::Clocks(self.cluster_clock.clocks()));
+            self.untold = others.iter().copied().collect();
             self.check_wall_clock(out);
+        }
+    }
+
+    /// Tells a node the time if that is due. Call it when the node is sent a packet anyway: the time
+    /// cannot wait for one as other news does, because the clock would look behind.
+    pub(crate) fn tell_if_due(&mut self, node: NodeId, out: &mut EffectQueue) {
+        if self.untold.remove(&node) {
+            out.tell(vec![node], ControlNotice::Clocks(self.cluster_clock.clocks()));
         }
     }
 
