@@ -262,12 +262,14 @@ impl Controller {
     }
 
     /// Calls for clients need no tick, because their workers take the answers. Only copies that no
-    /// client waits for are sent by one.
+    /// client waits for are sent by one. Lease requests and probes need none either, until they are late.
     fn has_calls_to_tick(&self) -> bool {
-        self.peers.all().iter().any(|peer| match self.write_ack {
-            WriteAck::One => peer.calls() > 0,
-            WriteAck::All => peer.calls_of_no_worker() > 0,
-        })
+        let calls = self.peers.all().into_iter().map(|peer| match self.write_ack {
+            WriteAck::One => peer.calls(),
+            WriteAck::All => peer.calls_of_no_worker(),
+        });
+        calls.sum::<usize>()
+            > self.reconciler.takeover().routine_calls() + self.withdrawal.routine_calls()
     }
 
     /// Whether requests wait for the next ticks, as they do in a hand-over and after a kill.
@@ -498,9 +500,11 @@ impl Controller {
         now: Timestamp,
     ) -> Result<Option<ControlMessage>, InvalidMessage> {
         let Ok(message) = &Message::decode(frame) else { return Err(InvalidMessage) };
-        if self.worker.rpc().take_reply(link, message, None, || now)
-            || self.server.serve(link, message)? == Served::Done
-        {
+        if self.worker.rpc().take_reply(link, message, None, || now) {
+            self.reconciler.takeover_mut().leases().handle_reply(link.node(), now);
+            return Ok(None);
+        }
+        if self.server.serve(link, message)? == Served::Done {
             return Ok(None);
         }
         ControlMessage::accept(self.worker.router(), &self.flushes, link, message)

@@ -122,6 +122,12 @@ impl Symptoms {
         self.probes.len() > 1 && self.probes.values().all(is_late)
     }
 
+    /// The number of probes that the last check has sent, and whose answers are on their way.
+    pub(crate) fn routine_calls(&self) -> usize {
+        let recent = self.probes.values().filter(|probe| probe.unanswered_checks == Some(0));
+        recent.filter_map(|probe| probe.call.as_ref()).filter(|call| !call.is_complete()).count()
+    }
+
     /// Gives the neighbours that have not answered their full time again.
     pub(crate) fn restart_probes(&mut self) {
         for probe in self.probes.values_mut() {

@@ -57,6 +57,11 @@ impl Withdrawal {
         self.judge.is_out()
     }
 
+    /// See [`Symptoms::routine_calls`].
+    pub(crate) fn routine_calls(&self) -> usize {
+        self.symptoms.routine_calls()
+    }
+
     /// Judges this node, and lets it withdraw or return. Call it at every tick.
     pub(crate) fn check(
         &mut self,

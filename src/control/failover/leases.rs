@@ -42,6 +42,9 @@ const SLOWDOWN_MAX: usize = 3;
 /// The delay before a failed lease request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// An answer that takes longer than this may be the first sign of a failure.
+const ANSWER_TIME: Duration = Duration::from_millis(100);
+
 /// The longest lease that a node grants, whatever its peer asks for.
 const TERM_MAX: Duration = Duration::from_secs(60);
 
@@ -209,35 +212,54 @@ impl PrimaryLeases {
         }
     }
 
+    /// The number of requests whose answers are on their way, and not yet late.
+    pub(crate) fn routine_calls(&self, now: Timestamp) -> usize {
+        let recent = self.requested.values().filter(|requested| now < requested.at + ANSWER_TIME);
+        let calls = recent.filter_map(|requested| requested.answers.as_ref());
+        calls.filter(|answers| !answers.is_complete()).count()
+    }
+
+    /// Takes a node's answer without waiting for the next step. Call it after each of its replies.
+    pub(crate) fn handle_reply(&mut self, node: NodeId, now: Timestamp) {
+        // A node that has stalled must first see that its leases have run out.
+        if self.authority.may_execute(now) {
+            self.take_answer(node, now);
+        }
+    }
+
+    fn take_answer(&mut self, node: NodeId, now: Timestamp) {
+        let Some(requested) = self.requested.get_mut(&node) else { return };
+        let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) else { return };
+        requested.answers = None;
+        let leases = self.authority.leases();
+        let until = requested.at + requested.length;
+        match outcome {
+            CallOutcome::ReadLeaseGranted if requested.wants_reads => {
+                // In a gap between two leases, the node may have written without telling this one.
+                if !leases.covers_reads_from(node, self.clock.now()) {
+                    self.mirrors.invalidate_all();
+                }
+                leases.set_with_reads(node, until);
+            }
+            CallOutcome::Accepted | CallOutcome::ReadLeaseGranted => leases.set(node, until),
+            // The other node considers this node down, or does not know it yet.
+            CallOutcome::Refused => {
+                leases.set(node, now);
+                leases.set_reads(node, Timestamp::default());
+                requested.next = requested.next.min(now + RETRY_DELAY);
+            }
+            // There is no link at the moment.
+            _ => requested.next = requested.next.min(now + RETRY_DELAY),
+        }
+    }
+
     /// Takes a node's answer to the last request, and asks again if that is due by this time.
     fn renew(&mut self, node: NodeId, due_by: Timestamp, now: Timestamp, out: &mut EffectQueue) {
+        self.take_answer(node, now);
         let LeaseTiming { interval, length } = self.timing;
         let first =
             RequestedLease { at: now, length, next: now, wants_reads: false, answers: None };
         let requested = self.requested.entry(node).or_insert(first);
-        if let Some(outcome) = requested.answers.as_ref().and_then(Answers::take) {
-            requested.answers = None;
-            let leases = self.authority.leases();
-            let until = requested.at + requested.length;
-            match outcome {
-                CallOutcome::ReadLeaseGranted if requested.wants_reads => {
-                    // In a gap between two leases, the node may have written without telling this one.
-                    if !leases.covers_reads_from(node, self.clock.now()) {
-                        self.mirrors.invalidate_all();
-                    }
-                    leases.set_with_reads(node, until);
-                }
-                CallOutcome::Accepted | CallOutcome::ReadLeaseGranted => leases.set(node, until),
-                // The other node considers this node down, or does not know it yet.
-                CallOutcome::Refused => {
-                    leases.set(node, now);
-                    leases.set_reads(node, Timestamp::default());
-                    requested.next = requested.next.min(now + RETRY_DELAY);
-                }
-                // There is no link at the moment.
-                _ => requested.next = requested.next.min(now + RETRY_DELAY),
-            }
-        }
         // One request at a time, unless the answer would come too late to be of use.
         let is_pending = requested.answers.is_some() && now < requested.at + requested.length;
         if due_by >= requested.next && !is_pending {
@@ -382,6 +404,23 @@ mod tests {
         let (_, mut leases) = begin();
         leases.peer_down(OTHERS[0], s(0.5));
         assert_eq!([5.0, 5.1].map(|at| leases.may_take_over(s(at), |_| true)), [false, true]);
+    }
+
+    #[test]
+    fn an_answer_counts_at_once_unless_this_node_has_stalled() {
+        let (parts, mut leases) = begin();
+        let mut out = EffectQueue::default();
+        tick(&parts, s(1.0));
+        leases.step(&OTHERS, s(1.0), &mut out);
+        assert_eq!([1.0, 1.5].map(|at| leases.routine_calls(s(at))), [2, 0]);
+        while let Some(request) = out.pop_transmit() {
+            request.answer(|_, _| CallOutcome::Accepted);
+        }
+        assert_eq!(leases.routine_calls(s(1.0)), 0);
+        leases.handle_reply(OTHERS[0], s(1.1));
+        leases.handle_reply(OTHERS[1], s(3.0));
+        let holds = |node| parts.authority.leases().holds_from(node, s(3.0));
+        assert_eq!(OTHERS.map(holds), [true, false]);
     }
 
     #[test]

@@ -63,6 +63,11 @@ impl Takeover {
         &mut self.leases
     }
 
+    /// See [`PrimaryLeases::routine_calls`].
+    pub(crate) fn routine_calls(&self) -> usize {
+        self.leases.routine_calls(self.clock.now())
+    }
+
     /// Grants a lease to a live node, and returns the reply to its request.
     pub(crate) fn grant_lease(
         &mut self,
