@@ -203,6 +203,11 @@ const LOST_MAX: Duration = Duration::from_secs(2);
 const DRAIN_FACTOR: u32 = 3;
 
 impl StarvationMeter {
+    /// Leaves this much out of the gap before the next tick, because the node has slept on purpose.
+    pub fn excuse(&mut self, slept: Duration) {
+        self.ticked_at = self.ticked_at.map(|at| at + slept);
+    }
+
     /// Notes a tick.
     pub fn tick(&mut self, now: Timestamp) {
         let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |before| now.since(before));

@@ -29,6 +29,7 @@ mod wiring;
 
 pub use cluster_options::ClusterOptions;
 pub use configuration::NodeConfiguration;
+pub use controller::pace::TickPace;
 pub use controller::{Controller, ControllerConfig};
 pub use decisions::coordinator::{PHASE_WAIT_LOG_MS, PhaseWait};
 pub use decisions::ring_follower::HAND_OVER_MS;

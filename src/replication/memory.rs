@@ -52,7 +52,7 @@ impl MemoryLimit {
         self.mirrors.bytes() + self.holders.bytes()
     }
 
-    /// Leaves the store what the mirrors do not need. Call it every few milliseconds.
+    /// Leaves the store what the mirrors do not need. Call it on every tick.
     pub fn rebalance(&self, now: Timestamp) {
         self.holders.sweep(now);
         self.store.lend_memory(self.mirror_bytes());

@@ -15,6 +15,7 @@
 //! messages for other nodes with [`Controller::poll_transmit`] and sends them. It takes everything
 //! else with [`Controller::poll_effect`].
 
+pub(crate) mod pace;
 #[cfg(test)]
 mod tests;
 
@@ -40,6 +41,7 @@ use crate::upkeep::floor_spreader::FloorSpreader;
 use crate::upkeep::namespaces::NamespaceWatch;
 use crate::upkeep::outbox_closing::OutboxClosing;
 use crate::wiring::{self, ControlParts};
+use pace::{SleepTimer, TickPace};
 use ringcached_calls::Peers;
 use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{
@@ -109,6 +111,7 @@ pub struct Controller {
     secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
     has_many_reads: bool,
+    sleep: SleepTimer,
     out: EffectQueue,
 
     clock: Arc<Clock>,
@@ -189,6 +192,7 @@ impl Controller {
             exits: ExitProbes::default(),
             announces: PendingAnnounces::default(),
             has_many_reads: false,
+            sleep: SleepTimer::default(),
             out: EffectQueue::default(),
             worker,
             clock: Arc::clone(&parts.clock),
@@ -250,9 +254,31 @@ impl Controller {
             && self.coordinator.is_idle()
     }
 
-    /// Whether no work is pending that the next ticks would advance.
+    /// How soon the next tick is needed. Ask again after every input.
     #[must_use]
-    pub fn is_idle(&self) -> bool {
+    pub fn pace(&self) -> TickPace {
+        if self.is_urgent() {
+            TickPace::Urgent
+        } else if !self.is_idle() {
+            TickPace::Busy
+        } else if self.expects_work() {
+            TickPace::Idle
+        } else {
+            self.sleep.pace()
+        }
+    }
+
+    /// Whether work may come up that only a tick would notice, and that somebody would wait for.
+    fn expects_work(&self) -> bool {
+        self.reconciler.recorder().is_due()
+            || self.drain.is_requested()
+            || self.worker.store().flushes().scheduled_flush().is_some()
+            || !self.authority.leases().holds_for_all(self.clock.now())
+            || self.members().iter().any(|(_, member)| !member.is_live())
+    }
+
+    /// Whether no work is pending that the next ticks would advance.
+    fn is_idle(&self) -> bool {
         self.is_settled()
             && self.announces.is_idle()
             && self.exits.is_idle()
@@ -320,6 +346,7 @@ impl Controller {
     /// # Errors
     /// If the live nodes do not form a valid ring. The view stays as it was.
     pub fn handle_event(&mut self, event: &MemberEvent, now: Timestamp) -> Result<(), RingError> {
+        self.sleep.wake(now);
         if let MemberEvent::Renewed { generation, cause } = *event {
             let what = MemberChangeKind::Returned;
             let change = MemberChange { node: self.info().node, generation, what, cause };
@@ -359,6 +386,7 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_linked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
+        self.sleep.wake(self.clock.now());
         self.peers.linked(link);
         self.floors.start_over(link.node(), &mut self.out);
         self.reconciler.epochs_mut().report_again(link.node());
@@ -376,6 +404,7 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn handle_unlinked(&mut self, link: &Arc<Link>) -> Result<(), RingError> {
+        self.sleep.wake(self.clock.now());
         self.peers.unlinked(link);
         self.update_link(link.node())
     }
@@ -449,6 +478,9 @@ impl Controller {
             Ok(None) => return Ok(true),
             Ok(Some(message)) => message,
         };
+        if !matches!(message, ControlMessage::LeaseRequest(_)) {
+            self.sleep.wake(now);
+        }
         match message {
             ControlMessage::SyncDone(announced, by) => {
                 self.reconciler.record_sync(node, announced, by);
@@ -565,6 +597,10 @@ impl Controller {
         if !self.authority.has_ticked_lately(now) {
             self.reconciler.transition(LifecycleInput::StepDown, &mut self.out)?;
         }
+        let slept = self.sleep.tick(now);
+        if !self.is_settled() || self.has_many_reads || self.expects_work() {
+            self.sleep.wake(now);
+        }
         self.authority.tick(now);
         self.peers.tick(now);
         self.exits.check(&mut self.reconciler, now, &mut self.out)?;
@@ -576,7 +612,7 @@ impl Controller {
         self.memory.rebalance(now);
         self.server.finish_jobs();
         self.acknowledge_announces();
-        self.withdrawal.check(&mut self.reconciler, now, &mut self.out)?;
+        self.withdrawal.check(&mut self.reconciler, slept, now, &mut self.out)?;
         self.reconciler.advance_epochs(&mut self.out);
         if self.withdrawal.is_out() {
             // A node that is out neither joins, nor syncs or leads others.
@@ -609,7 +645,9 @@ impl Controller {
         for (owner, hashes) in reads.by_owner {
             self.out.tell(vec![owner], ControlNotice::RecentReads(hashes));
         }
-        self.reconciler.takeover_mut().leases().step(&others, now, &mut self.out);
+        // A lease is renewed on the tick that is nearest to its time.
+        let due_by = now + self.sleep.pace().period() / 2;
+        self.reconciler.takeover_mut().leases().step(&others, due_by, now, &mut self.out);
         let input =
             SyncInput { is_settled: self.is_settled(), awaits_seeds: self.awaits_seeds(now) };
         self.reconciler.advance_syncs(input, now, &mut self.out);

@@ -78,7 +78,8 @@ impl Symptoms {
     }
 
     /// Records a tick of the controller, and returns whether a check is due.
-    pub(crate) fn tick(&mut self, now: Timestamp) -> bool {
+    pub(crate) fn tick(&mut self, slept: Duration, now: Timestamp) -> bool {
+        self.starvation.excuse(slept);
         self.starvation.tick(now);
         let is_due = now >= self.next_check_at;
         if is_due {

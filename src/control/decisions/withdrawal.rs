@@ -62,16 +62,18 @@ impl Withdrawal {
         self.symptoms.routine_calls()
     }
 
-    /// Judges this node, and lets it withdraw or return. Call it at every tick.
+    /// Judges this node, and lets it withdraw or return. Call it at every tick, with the time that the
+    /// controller has slept on purpose.
     pub(crate) fn check(
         &mut self,
         reconciler: &mut Reconciler,
+        slept: Duration,
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
         let known = reconciler.known();
         let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
-        if !self.symptoms.tick(now) || is_ending {
+        if !self.symptoms.tick(slept, now) || is_ending {
             return Ok(());
         }
         let was_out = self.is_out();

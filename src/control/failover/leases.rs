@@ -203,12 +203,19 @@ impl PrimaryLeases {
         self.blocked.iter().all(|(&node, &until)| now > until || !had_slots(node))
     }
 
-    /// Renews the leases of all nodes in `live`, which are the other nodes that are alive.
-    pub(crate) fn step(&mut self, live: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
+    /// Renews the leases of all nodes in `live`, which are the other nodes that are alive, as far as
+    /// they are due by this time.
+    pub(crate) fn step(
+        &mut self,
+        live: &[NodeId],
+        due_by: Timestamp,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) {
         self.blocked.retain(|_, until| *until >= now);
         self.timing = LeaseTiming::new(self.term, live.len());
         for &node in live {
-            self.renew(node, now, now, out);
+            self.renew(node, due_by, now, out);
         }
     }
 
@@ -317,14 +324,14 @@ mod tests {
     ) {
         let mut out = EffectQueue::default();
         parts.authority.leases().set_required(&view(), ME, now);
-        leases.step(&OTHERS, now, &mut out);
+        leases.step(&OTHERS, now, now, &mut out);
         while let Some(request) = out.pop_transmit() {
             request.answer(|node, call| {
                 assert!(matches!(call, ControlCall::LeaseRequest { term_ms: 4000, .. }));
                 answers[OTHERS.iter().position(|&other| other == node).unwrap()].clone()
             });
         }
-        leases.step(&OTHERS, now, &mut out);
+        leases.step(&OTHERS, now, now, &mut out);
     }
 
     fn begin() -> (Arc<ReplicationParts>, PrimaryLeases) {
@@ -392,9 +399,9 @@ mod tests {
     fn a_lease_lasts_as_long_as_was_asked_for_although_the_cluster_has_grown() {
         let (parts, mut leases) = begin();
         let mut out = EffectQueue::default();
-        leases.step(&OTHERS, s(1.0), &mut out);
+        leases.step(&OTHERS, s(1.0), s(1.0), &mut out);
         out.pop_transmit().unwrap().answer(|_, _| CallOutcome::Accepted);
-        leases.step(&(2..50).map(NodeId).collect::<Vec<_>>(), s(1.1), &mut out);
+        leases.step(&(2..50).map(NodeId).collect::<Vec<_>>(), s(1.1), s(1.1), &mut out);
         let holds = |at| parts.authority.leases().holds_from(OTHERS[0], s(at));
         assert_eq!([4.9, 5.0].map(holds), [true, false]);
     }
@@ -411,7 +418,7 @@ mod tests {
         let (parts, mut leases) = begin();
         let mut out = EffectQueue::default();
         tick(&parts, s(1.0));
-        leases.step(&OTHERS, s(1.0), &mut out);
+        leases.step(&OTHERS, s(1.0), s(1.0), &mut out);
         assert_eq!([1.0, 1.5].map(|at| leases.routine_calls(s(at))), [2, 0]);
         while let Some(request) = out.pop_transmit() {
             request.answer(|_, _| CallOutcome::Accepted);

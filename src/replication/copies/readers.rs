@@ -9,6 +9,7 @@ use ringcached_sync::{Locked, Published};
 use ringcached_wire::MirrorLease;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use tokio::sync::Notify;
 
 use crate::mirrors::lease::GrantedMirrorLease;
 
@@ -16,6 +17,7 @@ use crate::mirrors::lease::GrantedMirrorLease;
 #[derive(Debug, Default)]
 pub struct Readers {
     nodes: Published<BTreeMap<NodeId, Arc<Reader>>>,
+    write_held: Notify,
 }
 
 #[derive(Debug)]
@@ -74,9 +76,16 @@ impl Readers {
         if let Some(reader) = self.nodes.load().get(&node)
             && let Some(calls) = &mut *reader.waiting.locked()
         {
-            return calls.push(call);
+            calls.push(call);
+            self.write_held.notify_one();
+            return;
         }
         call.end();
+    }
+
+    /// Returns when a write has begun to wait for the end of a lease.
+    pub async fn write_held(&self) {
+        self.write_held.notified().await;
     }
 
     /// The nodes for the end of whose lease a write is waiting.
@@ -94,6 +103,8 @@ impl Readers {
 mod tests {
     use super::*;
     use ringcached_calls::{CallOutcome, Completion};
+    use std::pin::pin;
+    use std::task::{Context, Waker};
 
     #[test]
     fn a_write_waits_only_for_the_lease_of_the_node_that_it_has_missed() {
@@ -109,6 +120,8 @@ mod tests {
             );
             completion
         });
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(pin!(readers.write_held()).poll(&mut context).is_ready());
         let ended = || writes.each_ref().map(|write| write.is_complete());
         readers.add(first, 100);
         assert_eq!((ended(), readers.awaited()), ([false, false, true], vec![first, second]));

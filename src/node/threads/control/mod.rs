@@ -26,13 +26,15 @@ use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{
     ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
 };
-use ringcached_control::{ControlEffect, Controller, ControllerConfig, NodeConfiguration};
+use ringcached_control::{
+    ControlEffect, Controller, ControllerConfig, NodeConfiguration, TickPace,
+};
 use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
 use ringcached_protocol::item::Version;
-use ringcached_replication::{ClusterClock, JournalQueue};
+use ringcached_replication::{ClusterClock, JournalQueue, Readers};
 use ringcached_ring::Node;
 use ringcached_sync::Locked;
 use ringcached_telemetry::{Delays, Heartbeats, IGNORED_GOSSIP, RefusalLog, Threads, now};
@@ -52,15 +54,6 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::task::{JoinError, spawn_local};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{error, info, warn};
-
-/// How often the controller ticks while it has work.
-const TICK: Duration = Duration::from_millis(5);
-
-/// How often the controller ticks without work of its own, even if the workers are busy.
-const TICK_IDLE: Duration = Duration::from_millis(25);
-
-/// How often the controller ticks while requests wait for it.
-const TICK_URGENT: Duration = Duration::from_millis(1);
 
 /// After a tick, the next one waits for this many times as long, within limits. In a large cluster a
 /// tick takes long, and links to other nodes need the thread too.
@@ -304,6 +297,7 @@ pub(crate) struct ControlLoop {
     dismissals: Dismissals,
     peers: Arc<Peers>,
     journal: Arc<JournalQueue>,
+    readers: Arc<Readers>,
     delays: Arc<Delays>,
     refusals: Arc<RefusalLog>,
     configuration: Arc<NodeConfiguration>,
@@ -383,6 +377,7 @@ impl ControlLoop {
             dismissals: Dismissals::new(node),
             peers: Arc::clone(&node.replication.peers),
             journal: Arc::clone(&node.replication.journal),
+            readers: Arc::clone(&node.replication.readers),
             delays: Arc::clone(&node.replication.telemetry.delays),
             refusals: Arc::clone(&node.refusals),
             configuration: Arc::clone(&node.control.configuration),
@@ -420,10 +415,12 @@ impl ControlLoop {
                     }
                 }
                 () = self.journal.awaited() => self.handle_events(),
+                // The controller is busy now, which brings the next tick forward.
+                () = self.readers.write_held() => {}
                 () = sleep_until(tick_at) => {
                     self.delays.record_timer(tick_at.elapsed(), now());
                     self.tick();
-                    tick_at = Instant::now() + TICK_IDLE;
+                    tick_at = Instant::now() + TickPace::Asleep.period();
                 }
                 () = PeerCertificates::renewed(self.config.certificates.as_deref()) => {
                     self.renew_certificate();
@@ -432,13 +429,7 @@ impl ControlLoop {
                 () = stop.notified() => break,
             }
             self.run_effects();
-            let pause = if self.controller.is_urgent() {
-                TICK_URGENT
-            } else if self.controller.is_idle() {
-                TICK_IDLE
-            } else {
-                TICK
-            };
+            let pause = self.controller.pace().period();
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
         }
         self.finish_batches().await;
@@ -493,7 +484,7 @@ impl ControlLoop {
 
     async fn exchange_messages(&mut self) {
         self.send_messages();
-        let _ = timeout(TICK, self.inbox.wait()).await;
+        let _ = timeout(TickPace::Busy.period(), self.inbox.wait()).await;
         self.handle_events();
         // A tick also sends the messages that wait to be batched.
         self.tick();
@@ -504,8 +495,8 @@ impl ControlLoop {
         self.check_seeds();
         log_failure(self.controller.handle_tick(now()));
         self.send_messages();
-        let rest_max = if self.controller.is_urgent() { TICK } else { TICK_IDLE };
-        self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max);
+        let rest_max = if self.controller.is_urgent() { TickPace::Busy } else { TickPace::Idle };
+        self.rest_until = Instant::now() + (began.elapsed() * TICK_REST).min(rest_max.period());
     }
 
     /// Logs which seeds cannot be joined and why, until this node has joined or may start alone.
