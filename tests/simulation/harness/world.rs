@@ -12,7 +12,7 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
-use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
+use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope, TickPace};
 use ringcached_frontend::Session;
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
@@ -36,7 +36,7 @@ use std::time::Duration;
 /// 15 January 2027.
 const START_MS: u64 = 1_800_000_000_000;
 
-/// How often a node checks its clock by itself.
+/// How often a node checks its clock by itself, unless its controller sleeps.
 const TICK_MS: u64 = 5;
 
 /// How often a node removes expired items, if there are any.
@@ -148,6 +148,7 @@ impl Node {
 
 pub(crate) struct Up {
     pub(crate) controller: Controller,
+    ticked_at_ms: u64,
     /// The work of the transfer thread.
     transfer: SlotTransfer,
     reporter: OutboxReporter,
@@ -376,10 +377,6 @@ impl World {
         snapshot.restore_into(&store, layout.seed, now);
         let info = NodeInfo { is_warm: store.stats().items > 0, ..info };
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
-        let clock = Arc::clone(&self.clock);
-        let skew_ms = self.nodes[number].skew_ms;
-        let ticks =
-            Clock::new(move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed) + skew_ms));
         let view = SharedView::new(ClusterView::settled(&ring));
         let read_from = self.read_from;
         let settings = Settings {
@@ -392,21 +389,13 @@ impl World {
             namespaces,
             ..Settings::default()
         };
-
-        let clock = Arc::clone(&self.clock);
-        let ticks = ticks
-            .with_elapsed(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
-        let clock = Arc::clone(&self.clock);
-        let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
-        let ticks = ticks
-            .with_wall_ms(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed));
         store.replica().keep_tombstones();
         let node = NodeParts::new(
             info.node,
             settings,
             store,
             view,
-            ticks,
+            self.clock_of(number),
             &NodeHost::in_cluster(self.write_ack),
         );
         let parts = Arc::clone(&node.replication);
@@ -419,9 +408,30 @@ impl World {
         agent.set_seeds(&seeds, self.since_start());
         let controller = node.controller(config, info, snapshot.epochs(), 0);
         let transfer = SlotTransfer::new(&parts, &node.worker(parts.threads.transfer()), None);
-        self.nodes[number].up =
-            Some(Up { controller, transfer, reporter, agent, node, parts, links: BTreeMap::new() });
+        self.nodes[number].up = Some(Up {
+            controller,
+            ticked_at_ms: self.now_ms(),
+            transfer,
+            reporter,
+            agent,
+            node,
+            parts,
+            links: BTreeMap::new(),
+        });
         self.process_effects(number);
+    }
+
+    fn clock_of(&self, number: usize) -> Clock {
+        let clock = Arc::clone(&self.clock);
+        let skew_ms = self.nodes[number].skew_ms;
+        let ticks =
+            Clock::new(move || Timestamp::from_unix_ms(clock.load(Ordering::Relaxed) + skew_ms));
+        let clock = Arc::clone(&self.clock);
+        let ticks = ticks
+            .with_elapsed(move || Duration::from_millis(clock.load(Ordering::Relaxed) - START_MS));
+        let clock = Arc::clone(&self.clock);
+        let wall_ms = Arc::clone(&self.nodes[number].wall_ms);
+        ticks.with_wall_ms(move || clock.load(Ordering::Relaxed) + wall_ms.load(Ordering::Relaxed))
     }
 
     fn controller_config(&self, layout: Layout, seeds: &[SocketAddr]) -> ControllerConfig {
@@ -648,9 +658,16 @@ impl World {
             }
             let is_running = self.nodes[number].leaving != Some(Leaving::Announcing);
             let Some(up) = &mut self.nodes[number].up else { continue };
-            if is_running && (now_ms + number as u64).is_multiple_of(TICK_MS) {
+            let is_its_turn = (now_ms + number as u64).is_multiple_of(TICK_MS);
+            let is_due = Duration::from_millis(now_ms - up.ticked_at_ms)
+                >= TickPace::Asleep.period()
+                || is_its_turn && up.controller.pace() != TickPace::Asleep;
+            if is_running && is_due {
+                up.ticked_at_ms = now_ms;
                 up.controller.handle_tick(now).unwrap();
-                // The next tick continues the transfer.
+            }
+            if is_running && is_its_turn {
+                // The next turn continues the transfer.
                 up.transfer.step(now, Waker::noop());
             }
             if self.remotes.is_some() && (now_ms + 70 * number as u64).is_multiple_of(REPORT_MS) {
