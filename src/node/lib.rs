@@ -51,6 +51,7 @@ pub use ringcached_telemetry::{Log, LogFormat};
 /// What the simulation and the benchmarks need to drive a node without sockets or threads.
 #[doc(hidden)]
 pub mod testing {
+    pub use crate::forecast::Forecaster;
     pub use crate::relay::reporter::OutboxReporter;
     pub use crate::wiring::{NodeHost, NodeParts};
 }

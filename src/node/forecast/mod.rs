@@ -7,6 +7,7 @@ mod courier;
 
 use crate::wiring::NodeParts;
 use courier::SampleCourier;
+use ringcached_calls::Peers;
 use ringcached_cluster::ClusterView;
 use ringcached_control::NodeConfiguration;
 use ringcached_forecast::{
@@ -19,11 +20,12 @@ use ringcached_store::Store;
 use ringcached_telemetry::{
     ForecastExchange, ForecastResults, PrefixLoads, RequestStats, SampleBatch,
 };
+use ringcached_wire::Message;
 use std::sync::Arc;
 
 /// One node's part in the cluster's forecast.
 #[derive(Debug)]
-pub(crate) struct Forecaster {
+pub struct Forecaster {
     courier: SampleCourier,
     simulator: Simulator,
     window: ReadWindow,
@@ -41,7 +43,9 @@ pub(crate) struct Forecaster {
 }
 
 impl Forecaster {
-    pub(crate) fn new(node: &NodeParts) -> Self {
+    /// Creates the forecaster of a node.
+    #[must_use]
+    pub fn new(node: &NodeParts) -> Self {
         let parts = &node.replication;
         let now = parts.clock.now();
         let real = RealCache {
@@ -69,8 +73,14 @@ impl Forecaster {
         }
     }
 
-    /// Handles the accesses since the last round, and returns the batches to send to other nodes. Call
-    /// it ten times a second.
+    /// Runs a round, and sends other nodes their samples. Call it ten times a second.
+    pub fn advance(&mut self, peers: &Peers, now: Timestamp) {
+        for (node, batch) in self.round(now) {
+            peers.piggyback(node, &Message::SampledAccesses(batch.to_message()));
+        }
+    }
+
+    /// Handles the accesses since the last round, and returns the batches to send to other nodes.
     pub(crate) fn round(&mut self, now: Timestamp) -> Vec<(NodeId, SampleBatch)> {
         let mut reader = self.view.reader();
         let view = reader.view();

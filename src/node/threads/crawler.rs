@@ -11,7 +11,6 @@ use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
 use ringcached_replication::Flushes;
 use ringcached_store::Store;
 use ringcached_telemetry::{Clock, Delays, Topic, Watchers};
-use ringcached_wire::Message;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -110,9 +109,7 @@ impl Crawler {
         if self.rounds == 0 {
             find_large_keys(&self.statistics, now);
         }
-        for (node, batch) in self.forecaster.round(now) {
-            self.peers.piggyback(node, &Message::SampledAccesses(batch.to_message()));
-        }
+        self.forecaster.advance(&self.peers, now);
     }
 
     /// Reports the items that were evicted since the last call to watchers.

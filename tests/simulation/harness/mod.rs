@@ -14,5 +14,6 @@ pub(crate) mod requests;
 pub(crate) mod run;
 pub(crate) mod shutdown;
 pub(crate) mod snapshot;
+pub(crate) mod traffic;
 pub(crate) mod workload;
 pub(crate) mod world;

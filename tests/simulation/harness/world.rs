@@ -8,6 +8,7 @@ use crate::harness::random::Random;
 use crate::harness::run::Plan;
 use crate::harness::shutdown::Leaving;
 use crate::harness::snapshot::Snapshot;
+use crate::harness::traffic::SentTraffic;
 use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
@@ -29,7 +30,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::Duration;
 
@@ -103,6 +104,8 @@ pub(crate) struct World {
     pub(crate) invalidations_until_loss: Option<u32>,
     /// What nodes told operators about clocks, writes and stuck ring changes, and when.
     pub(crate) reports: Vec<(u64, usize, ControlEffect)>,
+    /// If set, it counts what is sent, and links hold back the frames that can wait.
+    pub(crate) traffic: Option<SentTraffic>,
     /// The last arrival over each link: frames sent later arrive later.
     arrivals: BTreeMap<(usize, usize), u64>,
 }
@@ -163,6 +166,8 @@ pub(crate) struct LinkEnd {
     /// Unique to this link, and equal at both of its ends.
     pub(crate) number: u64,
     pub(crate) link: Arc<Link>,
+    /// Whether the link has asked for its frames to be sent.
+    is_ready: Arc<AtomicBool>,
     frames: Frames,
     /// The generation at the other end.
     peer_generation: u64,
@@ -294,6 +299,7 @@ impl World {
             flawed_plans: BTreeSet::new(),
             invalidations_until_loss: None,
             reports: Vec::new(),
+            traffic: None,
             arrivals: BTreeMap::new(),
         };
         for _ in 0..nodes {
@@ -823,11 +829,20 @@ impl World {
         if let Some(old) = up.links.remove(&peer) {
             up.controller.handle_unlinked(&old.link).unwrap();
         }
-        let link = Arc::new(Link::detached(id(peer), theirs, 16 << 20, || {}));
+        let is_ready = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_ready);
+        let on_ready = move || flag.store(true, Ordering::Relaxed);
+        let link = Arc::new(Link::detached(id(peer), theirs, 16 << 20, on_ready));
         up.controller.handle_linked(&link).unwrap();
         up.links.insert(
             peer,
-            LinkEnd { number, link, frames: Frames::new(16 << 20), peer_generation: theirs },
+            LinkEnd {
+                number,
+                link,
+                is_ready,
+                frames: Frames::new(16 << 20),
+                peer_generation: theirs,
+            },
         );
         self.process_effects(at);
     }
@@ -866,6 +881,9 @@ impl World {
     }
 
     fn send_packet(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+        if let Some(traffic) = &mut self.traffic {
+            traffic.add_gossip();
+        }
         let unix_ms = self.nodes[from].up.as_ref().map_or(0, |up| up.parts.cluster_clock.unix_ms());
         if self.random.below(100) as u64 >= self.loss && !self.cuts.contains(&(from, to)) {
             if (self.random.below(100) as u64) < self.duplicates {
@@ -875,6 +893,16 @@ impl World {
             let at = self.now_ms() + self.delay();
             self.schedule(at, Delivery::Packet { to, from, unix_ms, bytes });
         }
+    }
+
+    fn send_frames(&mut self, from: usize, to: usize, link: u64, bytes: Vec<u8>) {
+        if let Some(traffic) = &mut self.traffic {
+            traffic.add_frames(&bytes);
+        }
+        let at = (self.now_ms() + self.delay())
+            .max(self.arrivals.get(&(from, to)).copied().unwrap_or(0));
+        self.arrivals.insert((from, to), at);
+        self.schedule(at, Delivery::Frames { to, from, number: link, bytes });
     }
 
     /// Carries out everything that a node wants done, until nothing is left.
@@ -915,6 +943,9 @@ impl World {
             let sent: Vec<(usize, u64, Vec<u8>)> = up
                 .links
                 .iter()
+                .filter(|(_, link_end)| {
+                    self.traffic.is_none() || link_end.is_ready.swap(false, Ordering::Relaxed)
+                })
                 .map(|(&peer, link_end)| (peer, link_end.number, link_end.link.take_outgoing()))
                 .filter(|(_, _, bytes)| !bytes.is_empty())
                 .collect();
@@ -934,10 +965,7 @@ impl World {
                 self.send_packet(number, usize::from(to.port()) - 1000, bytes);
             }
             for (to, link, bytes) in sent {
-                let at = (self.now_ms() + self.delay())
-                    .max(self.arrivals.get(&(number, to)).copied().unwrap_or(0));
-                self.arrivals.insert((number, to), at);
-                self.schedule(at, Delivery::Frames { to, from: number, number: link, bytes });
+                self.send_frames(number, to, link, bytes);
             }
             for effect in &effects {
                 self.apply_effect(number, effect);

@@ -1,5 +1,6 @@
 //! Scripted tests on the simulated cluster, one file per feature.
 
+mod background;
 pub(crate) mod catch_up;
 mod chained_writes;
 pub(crate) mod circuit_breaker;
