@@ -333,7 +333,7 @@ impl Peer {
         let mut listed = Vec::new();
         let mut is_any_late = false;
         let has_calls = |link: &&PeerLink| link.waiting_since_ms.load(Ordering::Relaxed) < u64::MAX;
-        for link in self.links.iter().filter(has_calls) {
+        for link in self.links[..self.links.len() - 1].iter().filter(has_calls) {
             for call in lock(link).calls.iter().filter(|call| call.is_awaited_invalidation()) {
                 is_any_late |= started_ms(call) <= since.unix_ms();
                 listed.push(call.waiter.clone());
@@ -369,7 +369,7 @@ impl Peer {
         }
     }
 
-    /// Ends the calls past their deadline, and sends messages that waited for others. A worker's link
+    /// Ends the calls past their deadline. A worker's link
     /// ends too if nothing has arrived on it in all that time, so that its calls take the first link.
     pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
         let mut overdue = Vec::new();
@@ -387,7 +387,7 @@ impl Peer {
                 if is_dead && workers.contains(&lane) {
                     link.end("no call on it was answered");
                 }
-                link.flush();
+
                 self.measure(&link, now);
             }
         }

@@ -18,6 +18,7 @@
 mod burst;
 mod certificate;
 mod datagrams;
+mod deferred;
 mod handshake;
 mod link;
 mod liveness;
@@ -38,6 +39,7 @@ pub use run::LINK_PIECE_BYTES;
 pub use transport::{PEER_IDLE_MS, WIDE_WINDOW_BYTES};
 
 use certificate::Proof;
+use deferred::DeferredLinks;
 use purpose::LinkPurpose;
 use registry::{DialledBy, PeerRegistry, Target, Wakeup};
 use ringcached_ring::NodeId;
@@ -400,7 +402,14 @@ impl Lane {
             let endpoint = transport::endpoint(&config, socket)?;
             shared.endpoint.get_or_init(|| endpoint).clone()
         };
-        let running = Rc::new(RunningLane { shared, endpoint: endpoint.clone(), handler });
+        let deferred = Arc::new(DeferredLinks::default());
+        let running = Rc::new(RunningLane {
+            shared,
+            endpoint: endpoint.clone(),
+            handler,
+            deferred: Arc::clone(&deferred),
+        });
+        let flushes = spawn_local(async move { deferred.run().await });
         let mut accept = spawn_local(run::accept(Rc::clone(&running)));
         loop {
             tokio::select! {
@@ -411,6 +420,7 @@ impl Lane {
                 _ = &mut accept => break,
             }
         }
+        flushes.abort();
         running.shared.close();
         let time_limit = Duration::from_millis(PEER_CLOSE_MS);
         let _ = timeout(time_limit, endpoint.wait_idle()).await;
@@ -423,6 +433,7 @@ struct RunningLane {
     shared: Arc<LaneShared>,
     endpoint: quinn::Endpoint,
     handler: Rc<dyn PeerHandler>,
+    deferred: Arc<DeferredLinks>,
 }
 
 impl fmt::Debug for Lane {

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 /// Maximum bytes of a link's send buffer that are kept between two bursts.
 const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// Maximum bytes that a link holds back until it sends something else, or until the next tick.
+/// Maximum bytes that a link holds back until it sends something else, or is flushed.
 const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
 
 /// Piggybacked frames leave by themselves once they nearly fill a packet.
@@ -42,6 +42,7 @@ pub struct Link {
     frame_bytes_max: usize,
     outbox: Mutex<Outbox>,
     on_ready: Box<dyn Fn() + Send + Sync>,
+    on_deferred: Box<dyn Fn() + Send + Sync>,
     large_ready: Notify,
     connection: Option<quinn::Connection>,
     ended: OnceLock<Box<str>>,
@@ -56,6 +57,8 @@ struct Outbox {
     sending: usize,
     /// Whether the sending task has been notified of the waiting bytes.
     announced: bool,
+    /// Whether a flush has been asked for.
+    awaits_flush: bool,
     /// The pieces of the frames with large values.
     large: Vec<Bytes>,
     /// The bytes of those frames, until they have been sent.
@@ -86,6 +89,8 @@ pub(crate) struct LinkParts {
     pub(crate) outbox_bytes_max: usize,
     pub(crate) frame_bytes_max: usize,
     pub(crate) on_ready: Box<dyn Fn() + Send + Sync>,
+    /// Has the link flushed soon.
+    pub(crate) on_deferred: Box<dyn Fn() + Send + Sync>,
     pub(crate) connection: Option<quinn::Connection>,
 }
 
@@ -103,6 +108,7 @@ impl Link {
             frame_bytes_max: parts.frame_bytes_max,
             outbox: Mutex::default(),
             on_ready: parts.on_ready,
+            on_deferred: parts.on_deferred,
             large_ready: Notify::new(),
             connection: parts.connection,
             ended: OnceLock::new(),
@@ -129,6 +135,7 @@ impl Link {
             outbox_bytes_max,
             frame_bytes_max: outbox_bytes_max,
             on_ready: Box::new(on_ready),
+            on_deferred: Box::new(|| {}),
             connection: None,
         })
     }
@@ -211,8 +218,8 @@ impl Link {
         Ok(())
     }
 
-    /// Appends frames that are not urgent. They are sent with the next urgent frame or at the next
-    /// [`Link::flush`], so that one wake-up and one packet serve many frames.
+    /// Appends frames that are not urgent. They are sent with the next urgent frame or after a few
+    /// milliseconds, so that one wake-up and one packet serve many frames.
     ///
     /// # Errors
     /// As [`Link::send`].
@@ -220,12 +227,15 @@ impl Link {
         let mut outbox = self.outbox.locked();
         if self.append(&mut outbox, write)? >= OUTBOX_LATER_BYTES_MAX {
             self.announce(outbox);
+        } else if !outbox.announced && !mem::replace(&mut outbox.awaits_flush, true) {
+            drop(outbox);
+            (self.on_deferred)();
         }
         Ok(())
     }
 
     /// Appends frames that can wait for a packet that is sent anyway, or until they fill one. Unlike
-    /// deferred frames, they are no reason for [`Link::flush`] to send anything.
+    /// deferred frames, they wait however long that takes.
     ///
     /// # Errors
     /// As [`Link::send`].
@@ -267,8 +277,10 @@ impl Link {
     }
 
     /// Sends the frames that wait in the outbox, unless all of them are piggybacked.
-    pub fn flush(&self) {
-        self.announce(self.outbox.locked());
+    pub(crate) fn flush(&self) {
+        let mut outbox = self.outbox.locked();
+        outbox.awaits_flush = false;
+        self.announce(outbox);
     }
 
     fn announce(&self, mut outbox: MutexGuard<'_, Outbox>) {

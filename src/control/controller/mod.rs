@@ -54,7 +54,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
-    ReadSharing, Repairs, ReplicationParts, Served, WorkInFlight, Worker, WriteAck,
+    ReadSharing, Repairs, ReplicationParts, Served, WorkInFlight, Worker,
 };
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_telemetry::Clock;
@@ -125,7 +125,6 @@ pub struct Controller {
     remotes: Arc<Remotes>,
     configuration: Arc<NodeConfiguration>,
     drain: DrainHandle,
-    write_ack: WriteAck,
 }
 
 impl Controller {
@@ -206,7 +205,6 @@ impl Controller {
             remotes: Arc::clone(&parts.remotes),
             configuration: Arc::clone(&control.configuration),
             drain: control.drain.clone(),
-            write_ack: parts.config.write_ack,
         };
         // The ring of this node alone was built before, so this cannot fail.
         let _ = controller.reconciler.publish(&mut controller.out);
@@ -287,13 +285,10 @@ impl Controller {
             && !self.has_calls_to_tick()
     }
 
-    /// Calls for clients need no tick, because their workers take the answers. Only copies that no
-    /// client waits for are sent by one. Lease requests and probes need none either, until they are late.
+    /// Calls for clients need no tick, because their workers take the answers. Lease requests and
+    /// probes need none either, until they are late.
     fn has_calls_to_tick(&self) -> bool {
-        let calls = self.peers.all().into_iter().map(|peer| match self.write_ack {
-            WriteAck::One => peer.calls(),
-            WriteAck::All => peer.calls_of_no_worker(),
-        });
+        let calls = self.peers.all().into_iter().map(|peer| peer.calls_of_no_worker());
         calls.sum::<usize>()
             > self.reconciler.takeover().routine_calls() + self.withdrawal.routine_calls()
     }
