@@ -22,7 +22,7 @@ use std::task::Waker;
 pub(super) type Calls = SmallVec<[Rc<ExecuteCall>; 2]>;
 
 /// Keys with open requests, and the attempts that are under way for each.
-pub(super) type Round = Vec<(KeyRequests, Attempts)>;
+pub(super) type Round = SmallVec<[(KeyRequests, Attempts); 1]>;
 
 /// Makes the calls of one batch. Whatever is asked for between two [sends](Dispatcher::send) goes
 /// out as one message for each [`CallTarget`].

@@ -16,6 +16,7 @@ use ringcached_protocol::item::{
 use ringcached_replication::{HashMapByKey, MirrorFetch};
 use ringcached_ring::KeyHash;
 use ringcached_store::SharedValue;
+use smallvec::SmallVec;
 use std::cell::{Cell, Ref, RefCell};
 use std::iter;
 use std::ops::Range;
@@ -30,10 +31,12 @@ const _: () = assert!(REQUESTS_HIGH <= ringcached_wire::EXECUTE_REQUESTS_MAX);
 /// The deferred requests of one batch, numbered in the order of their arrival.
 #[derive(Debug)]
 pub(crate) struct DeferredRequests {
-    entries: Vec<DeferredRequest>,
+    /// A client that does not pipeline sends only one, which then needs no allocation.
+    entries: SmallVec<[DeferredRequest; 1]>,
     /// The keys and the small values.
-    bytes: Vec<u8>,
+    bytes: SmallVec<[u8; 64]>,
     large_bytes: usize,
+    /// It leaves out the first request.
     last_of_key: HashMapByKey<usize>,
     /// The time from which the expiries in the requests count.
     parsed_at: Timestamp,
@@ -106,8 +109,8 @@ impl KeyRequests {
 impl DeferredRequests {
     pub(crate) fn new(parsed_at: Timestamp) -> Self {
         Self {
-            entries: Vec::new(),
-            bytes: Vec::new(),
+            entries: SmallVec::new(),
+            bytes: SmallVec::new(),
             large_bytes: 0,
             last_of_key: HashMapByKey::default(),
             parsed_at,
@@ -135,7 +138,12 @@ impl DeferredRequests {
     /// Adds a request. Its value is copied, unless it is `large_value`.
     pub(crate) fn push(&mut self, request: &Request<'_>, large_value: Option<&SharedValue>) {
         let number = self.entries.len();
-        let previous = self.last_of_key.insert(request.key.hash, number);
+        let previous = if number == 0 {
+            None
+        } else {
+            let hash = request.key.hash;
+            self.last_of_key.insert(hash, number).or(self.is_first_key(hash).then_some(0))
+        };
         let mut follows_write = false;
         let mut begins_group = false;
         if let Some(previous) = previous {
@@ -206,7 +214,11 @@ impl DeferredRequests {
     /// Whether a request for this key has been deferred, so that later ones have to follow it.
     #[inline]
     pub(crate) fn has_key(&self, hash: KeyHash) -> bool {
-        self.last_of_key.contains_key(&hash)
+        self.is_first_key(hash) || self.last_of_key.contains_key(&hash)
+    }
+
+    fn is_first_key(&self, hash: KeyHash) -> bool {
+        self.entries.first().is_some_and(|first| first.hash == hash)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -243,7 +243,7 @@ impl<'a> RequestBatch<'a> {
         let at = out.bytes().len();
         let unfinished = self.unfinished();
         // A batch has either a single request, or many. Growing step by step would be slow.
-        if unfinished.requests.len() == 2 {
+        if unfinished.requests.len() == 1 {
             unfinished.requests.reserve(PREFETCH_MAX, request.key.bytes().len());
             unfinished.gaps.reserve(PREFETCH_MAX);
         }

@@ -7,13 +7,15 @@ use ringcached_connections::Output;
 use ringcached_protocol::item::{Failure, Get, Op, Request, Response};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_replication::{Accounting, Dialect, Worker};
-use std::collections::VecDeque;
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// The places in a batch's output whose replies depend on other nodes, in order.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
-    open: VecDeque<Gap>,
+    all: SmallVec<[Gap; 1]>,
+    /// The number of those that have been filled.
+    filled: usize,
     /// The bytes of the input that the replies repeat.
     echoes: Vec<u8>,
     /// The bytes of the batch's output that have been passed on.
@@ -54,30 +56,30 @@ impl Gaps {
             self.echoes.len() as u32
         });
         let format = format.borrowing([b""; 2]);
-        self.open.push_back(Gap {
-            provisional,
-            format,
-            echo_bounds: [start, middle, end],
-            awaited,
-        });
+        self.all.push(Gap { provisional, format, echo_bounds: [start, middle, end], awaited });
     }
 
     pub(super) fn reserve(&mut self, gaps: usize) {
-        self.open.reserve(gaps);
+        self.all.reserve(gaps);
     }
 
     pub(super) fn len(&self) -> usize {
-        self.open.len()
+        self.open().len()
+    }
+
+    fn open(&self) -> &[Gap] {
+        &self.all[self.filled..]
     }
 
     /// Whether all gaps wait for responses.
     pub(super) fn await_only_responses(&self) -> bool {
-        self.open.iter().all(|gap| matches!(gap.awaited, Awaited::Response))
+        self.open().iter().all(|gap| matches!(gap.awaited, Awaited::Response))
     }
 
     /// The format for the reply to a deferred request, counted from the first that is still awaited.
     pub(super) fn format_of(&self, request: usize) -> Option<ReplyFormat<'_>> {
-        let mut responses = self.open.iter().filter(|gap| matches!(gap.awaited, Awaited::Response));
+        let mut responses =
+            self.open().iter().filter(|gap| matches!(gap.awaited, Awaited::Response));
         responses.nth(request).map(|gap| self.format(gap))
     }
 
@@ -92,7 +94,7 @@ impl Gaps {
         out: &mut Output,
     ) -> bool {
         let writer = AnswerWriter { worker: client.worker(), accounting: client.accounting() };
-        while let Some(gap) = self.open.front() {
+        while let Some(gap) = self.open().first() {
             let format = self.format(gap);
             out.append_part(replies, self.written..gap.provisional.start);
             let stands = match gap.awaited {
@@ -111,7 +113,7 @@ impl Gaps {
                 writer.write_unacknowledged(&format, out);
             }
             self.written = if stands { gap.provisional.start } else { gap.provisional.end };
-            self.open.pop_front();
+            self.filled += 1;
         }
         let end = replies.bytes().len();
         out.append_part(replies, self.written..end);

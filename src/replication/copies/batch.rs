@@ -230,7 +230,7 @@ pub(crate) enum CopyPayload {
 pub(crate) struct CopyCall {
     to: NodeId,
     payload: CopyPayload,
-    items: Vec<CopiedItem>,
+    items: SmallVec<[CopiedItem; 1]>,
     /// The keys and the small values, one after the other.
     bytes: Vec<u8>,
     holdings: Vec<Holding>,
@@ -257,7 +257,7 @@ impl CopyCall {
         Self {
             to,
             payload,
-            items: Vec::new(),
+            items: SmallVec::new(),
             bytes,
             holdings: Vec::new(),
             is_awaited: false,

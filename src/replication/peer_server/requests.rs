@@ -28,7 +28,7 @@ pub(super) struct RequestServer {
     /// The bytes of all replies that wait for acknowledgements.
     jobs_bytes: usize,
     next_job: u64,
-    /// Jobs whose wait may have ended.
+    /// Jobs whose wait has ended.
     ready: Arc<ReadyJobs>,
 }
 
@@ -37,13 +37,12 @@ struct Job {
     link: Arc<Link>,
     call: u32,
     replies: PendingReplies,
-    /// The time at which the wait ends in any case, and the timer for it.
-    due: Timestamp,
+    /// Ends the wait in any case.
     _timer: Timer,
 }
 
 struct ReadyJobs {
-    jobs: Mutex<Vec<u64>>,
+    jobs: Mutex<SmallVec<[u64; 8]>>,
     /// Called for each job that becomes ready.
     notify: Box<dyn Fn() + Send + Sync>,
 }
@@ -99,7 +98,7 @@ impl RequestServer {
         let timer = Timer::new(self.worker.rpc().timers());
         timer.set(due, &waker);
         let link = Arc::clone(link);
-        self.jobs.insert(number, Job { link, call: message.call, replies, due, _timer: timer });
+        self.jobs.insert(number, Job { link, call: message.call, replies, _timer: timer });
     }
 
     /// Whether this node may execute the requests of a call at all.
@@ -162,18 +161,14 @@ impl RequestServer {
         let ready = std::mem::take(&mut *self.ready.jobs.locked());
         for number in ready {
             let Some(job) = self.jobs.remove(&number) else { continue };
-            let waker = self.waker(number);
-            if now >= job.due || job.replies.is_over(&waker) {
-                self.jobs_bytes -= job.replies.value_bytes();
-                if let Some(copies) = job.replies.copies() {
-                    self.record_wait(copies);
-                }
-                match job.replies.completed_chain() {
-                    Some(chain) => chain.confirm(&job.link),
-                    None => send_replies(&job.link, job.call, &job.replies.into_replies()),
-                }
-            } else {
-                self.jobs.insert(number, job);
+
+            self.jobs_bytes -= job.replies.value_bytes();
+            if let Some(copies) = job.replies.copies() {
+                self.record_wait(copies);
+            }
+            match job.replies.completed_chain() {
+                Some(chain) => chain.confirm(&job.link),
+                None => send_replies(&job.link, job.call, &job.replies.into_replies()),
             }
         }
     }
