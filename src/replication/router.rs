@@ -24,8 +24,8 @@ pub struct Router {
     authority: Arc<Authority>,
     readers: Arc<Readers>,
     clock: Arc<Clock>,
-    /// When the current batch first checked its lease for a read.
-    first_read_at: Cell<Option<Timestamp>>,
+    /// When the current batch began.
+    batch_began: Cell<Option<Timestamp>>,
 }
 
 impl Router {
@@ -43,18 +43,19 @@ impl Router {
             authority: Arc::clone(authority),
             readers: Arc::clone(readers),
             clock: Arc::clone(clock),
-            first_read_at: Cell::default(),
+            batch_began: Cell::default(),
         }
     }
 
     #[inline]
-    pub(crate) fn begin_batch(&self) {
+    pub(crate) fn begin_batch(&self, now: Timestamp) {
+        self.batch_began.set(Some(now));
         self.view.borrow_mut().pin();
     }
 
     #[inline]
     pub(crate) fn end_batch(&self) {
-        self.first_read_at.set(None);
+        self.batch_began.set(None);
         self.view.borrow_mut().unpin();
     }
 
@@ -96,11 +97,11 @@ impl Router {
     /// reading the clock again.
     ///
     /// It is safe because all requests of a batch arrive before it begins. A write that another
-    /// node executes after the first read runs concurrently with all of them. A reply without it is
+    /// node executes after that runs concurrently with all of them. A reply without it is
     /// as correct as one with it, however long the batch takes.
     #[inline]
     pub fn primary_for_read(&self, key: impl OnRing) -> Primary {
-        self.view(|view| self.authority.primary(view, key, || self.first_read_at()))
+        self.view(|view| self.authority.primary(view, key, || self.time_of_reads()))
     }
 
     /// Whether this node alone may execute for a key. It is for work outside of a batch.
@@ -109,16 +110,14 @@ impl Router {
     }
 
     #[inline]
-    fn first_read_at(&self) -> Timestamp {
-        let at = self.first_read_at.get().unwrap_or_else(|| self.clock.now());
-        self.first_read_at.set(Some(at));
-        at
+    fn time_of_reads(&self) -> Timestamp {
+        self.batch_began.get().unwrap_or_else(|| self.clock.now())
     }
 
     /// Whether a read of the current batch may be answered from a copy on this node.
     #[inline]
     pub fn has_read_lease(&self, key: impl OnRing) -> bool {
-        self.view(|view| self.authority.has_read_lease(view, key, self.first_read_at()))
+        self.view(|view| self.authority.has_read_lease(view, key, self.time_of_reads()))
     }
 
     /// Whether a node that is down may still answer reads, by a lease from this one. Nobody tells it of

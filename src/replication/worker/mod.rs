@@ -120,7 +120,7 @@ impl Worker {
         self.batch.began.set(self.clock.now());
         self.batch.sequence.set(self.trust.own_sequence());
         self.batches.begin(self.number);
-        self.router.begin_batch();
+        self.router.begin_batch(self.now());
         BatchGuard(self)
     }
 
