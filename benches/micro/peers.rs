@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 
 const FRAME: [u8; 100] = [7; 100];
 
-/// Answers every received frame with another one, as soon as all received frames are read.
+/// Answers every received frame with another one.
 struct Echo {
     received: AtomicU64,
-    answered: AtomicU64,
+
     links: Mutex<Sender<Arc<Link>>>,
 }
 
@@ -40,14 +40,10 @@ impl PeerHandler for Echo {
         self.links.lock().unwrap().send(link).unwrap();
     }
 
-    fn frame(&self, _: &Arc<Link>, frame: &[u8]) {
+    fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
         assert_eq!(frame.len(), FRAME.len());
         self.received.fetch_add(1, Ordering::Relaxed);
-    }
-
-    fn idle(&self, link: &Arc<Link>) {
-        let received = self.received.load(Ordering::Relaxed);
-        send(link, received - self.answered.swap(received, Ordering::Relaxed));
+        send(link, 1);
     }
 
     fn unlinked(&self, link: &Arc<Link>) {
@@ -96,8 +92,8 @@ fn node(id: u64, segmentation_offload: bool) -> Node {
     config.segmentation_offload = segmentation_offload;
     let (linked, links) = channel();
     let received = AtomicU64::new(0);
-    let answered = AtomicU64::new(0);
-    let echo = Arc::new(Echo { received, answered, links: Mutex::new(linked) });
+
+    let echo = Arc::new(Echo { received, links: Mutex::new(linked) });
     let (ready, started) = channel();
     let (end, ended) = oneshot::channel::<()>();
     let handler = Arc::clone(&echo);

@@ -81,10 +81,6 @@ pub trait PeerHandler: 'static {
         self.frame(link, &frame);
     }
 
-    /// All frames received so far have been handled. Work that was deferred to be done in one batch
-    /// can be done now.
-    fn idle(&self, link: &Arc<Link>);
-
     /// Data arrived that does not complete a frame.
     fn partial_frame(&self, link: &Arc<Link>) {
         let _ = link;
@@ -116,10 +112,6 @@ impl<H: PeerHandler + ?Sized> PeerHandler for Arc<H> {
 
     fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
         (**self).large_frame(link, frame);
-    }
-
-    fn idle(&self, link: &Arc<Link>) {
-        (**self).idle(link);
     }
 
     fn partial_frame(&self, link: &Arc<Link>) {

@@ -270,9 +270,7 @@ async fn read(
             }
             has_frames = true;
         }
-        if has_frames {
-            handler.idle(link);
-        } else {
+        if !has_frames {
             handler.partial_frame(link);
         }
         match recv.read(frames.read_buffer()).await {
@@ -362,7 +360,6 @@ impl LargeFrames {
                 return Err("the link has ended".into());
             }
             handler.large_frame(&self.link, frame);
-            handler.idle(&self.link);
         }
     }
 }

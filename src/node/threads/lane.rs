@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Notify;
+use tokio::task::spawn_local;
 use tracing::error;
 
 /// Takes the frames of one lane: replies go to the thread's calls, and the rest to its server.
@@ -48,19 +49,21 @@ impl LaneHandler {
     pub(super) async fn serve(self, lane: Lane) {
         let _guard = self.shutdown.on_panic();
         let handler = Rc::new(self);
-        let finish = async {
-            loop {
-                handler.has_ready_jobs.notified().await;
-                handler.server.borrow_mut().finish_jobs();
-            }
-        };
-        let ended = tokio::select! {
-            ended = lane.run(Rc::clone(&handler) as Rc<dyn PeerHandler>) => ended,
-            never = finish => never,
-        };
+        let jobs = spawn_local(Rc::clone(&handler).finish_jobs());
+        let ended = lane.run(Rc::clone(&handler) as Rc<dyn PeerHandler>).await;
+        jobs.abort();
         if let Err(error) = ended {
             // The control thread accepts the connections of this lane instead.
             error!("worker {} cannot listen for other nodes: {error}", handler.worker.number());
+        }
+    }
+
+    /// Sends the replies that have waited for copies.
+    async fn finish_jobs(self: Rc<Self>) {
+        let _guard = self.shutdown.on_panic();
+        loop {
+            self.has_ready_jobs.notified().await;
+            self.server.borrow_mut().finish_jobs();
         }
     }
 
@@ -98,10 +101,6 @@ impl PeerHandler for LaneHandler {
         // The buffer returns to the store once the last of its values has been sent on.
         let frame = Bytes::from_owner(self.worker.store().share(frame));
         self.receive(link, &frame, Some(&frame));
-    }
-
-    fn idle(&self, _link: &Arc<Link>) {
-        self.server.borrow_mut().finish_jobs();
     }
 
     fn partial_frame(&self, link: &Arc<Link>) {

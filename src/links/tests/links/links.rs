@@ -39,8 +39,6 @@ fn small_and_large_frames_arrive_in_order() {
     two.events.wait_until("frames are missing", |seen| seen.frames.len() >= sent.len());
     let seen = two.events.seen();
     assert!(seen.frames.iter().map(|(_, payload)| payload).eq(&sent));
-    // Many frames arrive at once, followed by one idle call.
-    assert!((1..5000).contains(&seen.idle_calls), "{} idle calls", seen.idle_calls);
 }
 
 /// Whichever side begins, only one link remains.
@@ -224,5 +222,15 @@ fn ten_nodes_form_a_full_mesh() {
     for ours in &nodes {
         ours.events.wait_until("frames are missing", |seen| seen.frames.len() == 9);
         assert_eq!(ours.log().len(), 9);
+    }
+}
+
+#[test]
+fn deferred_frames_leave_by_themselves() {
+    let (one, two) = pair();
+    let link = one.link(&two);
+    for count in 1..4 {
+        link.send_deferred(|outbox| append_frame(outbox, |frame| frame.push(0))).unwrap();
+        two.events.wait_until("the frame is missing", |seen| seen.frames.len() == count);
     }
 }

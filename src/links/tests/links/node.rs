@@ -22,7 +22,6 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 pub(crate) struct Events {
     pub(crate) links: Vec<Arc<Link>>,
     pub(crate) frames: Vec<(NodeId, Vec<u8>)>,
-    pub(crate) idle_calls: usize,
     /// Starts and ends of links in order; `linked 1.7` means generation 7 of node 1.
     pub(crate) log: Vec<String>,
     pub(crate) refused: Vec<String>,
@@ -83,10 +82,6 @@ impl PeerHandler for EventLog {
         seen.frames.push((link.node(), frame.to_vec()));
         drop(seen);
         self.changed.notify_all();
-    }
-
-    fn idle(&self, _: &Arc<Link>) {
-        self.update(|seen| seen.idle_calls += 1);
     }
 
     fn unlinked(&self, link: &Arc<Link>) {

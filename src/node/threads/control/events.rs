@@ -103,8 +103,6 @@ impl PeerHandler for EventQueue {
         self.put(ControlEvent::Frame(Arc::clone(link), frame.to_vec()));
     }
 
-    fn idle(&self, _link: &Arc<Link>) {}
-
     fn unlinked(&self, link: &Arc<Link>) {
         self.put(ControlEvent::Unlinked(Arc::clone(link)));
     }
