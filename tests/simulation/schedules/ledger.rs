@@ -95,7 +95,9 @@ impl Ledger {
         }
         let entry = &mut self.keys[number];
         let has_it = |&node: &usize| {
-            side_of(world, node).contains(&node) && has_new_value(world, node, &entry.key)
+            side_of(world, node).contains(&node)
+                && is_owner_in_own_view(world, node, &entry.key)
+                && has_new_value(world, node, &entry.key)
         };
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
@@ -234,6 +236,13 @@ fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
     (0..world.nodes.len())
         .filter(|&node| owners.iter().any(|owner| view.node(owner) == id(node)))
         .collect()
+}
+
+/// A ring change during a partition can take a slot from a node that owns it in the common view. If that
+/// node serves the slot later, it is a fallback node like any other.
+fn is_owner_in_own_view(world: &World, node: usize, key: &str) -> bool {
+    let view = world.nodes[node].up.as_ref().unwrap().parts.view.load();
+    view.receives_slot_writes(view.slot(view.hash(key.as_bytes())), id(node))
 }
 
 fn has_new_value(world: &World, node: usize, key: &str) -> bool {

@@ -74,3 +74,16 @@ fn a_node_that_catches_up_during_a_hand_over_serves_soon() {
 fn a_returning_node_passes_its_items_to_an_owner_that_it_meets_late() {
     assert_eq!(play(&Schedule::random(2921)), [].into());
 }
+
+/// Removing nodes 0 and 8 also moves a few slots away from node 2. Once it is alone, it takes writes to
+/// them as a fallback node.
+#[test]
+#[ignore = "full suite"]
+fn a_former_owner_that_is_cut_off_loses_only_its_fallback_writes() {
+    let events = vec![
+        Event { at_ms: 500, for_ms: 39_938, what: What::Isolate(vec![0, 8]) },
+        Event { at_ms: 32_753, for_ms: 5023, what: What::Outage(1, Outage::ColdRestart) },
+        Event { at_ms: 34_122, for_ms: 10_275, what: What::Isolate(vec![2]) },
+    ];
+    assert_eq!(play(&Schedule { events, ..Schedule::random(424) }), [].into());
+}
