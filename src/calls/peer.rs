@@ -111,7 +111,7 @@ pub struct FailedCall {
     pub keys: Vec<KeyHash>,
     /// Whether their writes count although the node may still have the older values.
     pub is_missed: bool,
-    /// Whether their writes cannot have been acknowledged yet.
+    /// Whether their writes are only acknowledged if the node has them.
     pub is_awaited: bool,
     /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
     pub held: Option<HeldCall>,
@@ -264,7 +264,14 @@ impl Peer {
     }
 
     pub(crate) fn kept_value(&self, address: CallAddress) -> Option<Bytes> {
-        self.lock_for(address)?.calls.get(address.call)?.requests.as_ref()?.kept_value.clone()
+        self.lock_for(address)?
+            .calls
+            .get(address.call)?
+            .requests
+            .as_ref()?
+            .kept_value
+            .as_deref()
+            .cloned()
     }
 
     /// The calls of the link on which this one is in flight, if it still is.

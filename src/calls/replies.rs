@@ -1,9 +1,11 @@
 //! The replies to one call, with their values.
 
+use crate::rpc::send_message;
 use bytes::Bytes;
+use ringcached_links::Link;
 use ringcached_ring::NodeId;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
-use ringcached_wire::{Executed, Reply};
+use ringcached_wire::{Executed, Message, Reply};
 use smallvec::SmallVec;
 use std::ops::Range;
 
@@ -138,6 +140,12 @@ impl Replies {
             KeptValue::Small(range) => Value::Small(&self.small_values[range.clone()]),
             KeptValue::Large(bytes) => Value::Large(bytes),
         }))
+    }
+
+    /// Answers a call. If there is no room for that, its deadline ends it.
+    pub fn send(&self, link: &Link, call: u32) {
+        let (executed, large_values) = self.to_message(call);
+        _ = send_message(link, &Message::Executed(executed), &large_values);
     }
 
     /// The message that answers a call, and the large values in it.

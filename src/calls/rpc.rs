@@ -108,7 +108,7 @@ impl Rpc {
             |value| large_values.first().cloned().unwrap_or_else(|| Bytes::copy_from_slice(value));
         let sent = SentRequests {
             deadline_ms: requests.deadline_ms,
-            kept_value: requests.kept_value().map(keep),
+            kept_value: requests.kept_value().map(keep).map(Box::new),
         };
         let call = Call { requests: Some(sent), ..Call::awaited_by(&completion, 0, now) };
         self.begin(to, call, |call, link| {

@@ -58,7 +58,7 @@ impl Call {
 #[derive(Debug)]
 pub struct SentRequests {
     pub(crate) deadline_ms: u64,
-    pub(crate) kept_value: Option<Bytes>,
+    pub(crate) kept_value: Option<Box<Bytes>>,
 }
 
 /// One mirror on another node. If that node fetches the item again, it is another one.

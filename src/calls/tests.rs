@@ -1,6 +1,8 @@
 //! Calls on a link without a socket, with an observer that records what it is told.
 
-use crate::{Call, CallObserver, CallOutcome, Completion, FailedCall, Holding, Peers, Rpc};
+use crate::{
+    Call, CallObserver, CallOutcome, Completion, FailedCall, Holding, Peers, Rpc, SentRequests,
+};
 use ringcached_connections::Budget;
 use ringcached_links::{CALL_MS, Link};
 use ringcached_protocol::item::Timestamp;

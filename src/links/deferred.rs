@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// How long a deferred frame waits, at most. QUIC would soon send a packet anyway, with nothing but
+/// How long a deferred frame waits for another. QUIC would soon send a packet anyway, with nothing but
 /// an acknowledgement.
-const DEFERRAL: Duration = Duration::from_millis(3);
+pub const DEFERRAL: Duration = Duration::from_millis(3);
 
 /// The links of a lane that have had frames deferred since their last flush.
 #[derive(Default)]

@@ -31,6 +31,7 @@ mod transport;
 mod trust;
 
 pub use certificate::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
+pub use deferred::DEFERRAL;
 pub use link::{Link, SendRefused};
 pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;

@@ -5,7 +5,7 @@
 //! answers too, so a write depends on no other link than before. But no client waits for those two
 //! messages, and they ride on later packets.
 
-use ringcached_calls::Replies;
+use ringcached_calls::{Replies, respond};
 use ringcached_links::Link;
 use ringcached_ring::NodeId;
 use ringcached_wire::{
@@ -33,14 +33,12 @@ impl Chain {
         replies: &Replies,
     ) -> Self {
         let &Execute { call, deadline_ms, .. } = execute;
-        let mut executed = Vec::with_capacity(USUAL_FRAME_BYTES);
-        Message::Executed(replies.to_message(call).0).encode(&mut executed);
         Self {
             caller: link.node(),
             replica,
             address: CallAddress { primary: me.0, lane: link.lane(), call, deadline_ms },
             has_kept_value: execute.kept_value().is_some(),
-            executed,
+            executed: encode(replies, call),
         }
     }
 
@@ -59,17 +57,34 @@ impl Chain {
                 .flat_map(|item| &mut item.body)
                 .for_each(|body| body.value = b"");
         }
-        let reply =
-            ChainedReply { to: self.address, executed: &self.executed[FRAME_PREFIX_BYTES..] };
+        let reply = self.reply();
         Message::ChainedWrite(ChainedWrite { copies, caller: self.caller.0, omits_value, reply })
     }
 
     /// Repeats the replies once the replica has accepted its copies, in case it cannot reach the caller.
     pub(crate) fn confirm(&self, link: &Link) {
         if self.caller != self.replica {
-            _ = link.send_deferred(|frame| frame.extend_from_slice(&self.executed));
+            _ = link.send_deferred(|frame| Message::ChainedReply(self.reply()).encode(frame));
         }
     }
+
+    /// Sends these replies instead, because the replica has not confirmed its copies.
+    pub(crate) fn correct(mut self, link: &Link, replies: &Replies) {
+        self.executed = encode(replies, self.address.call);
+        respond(link, &Message::ChainedReply(self.reply()));
+    }
+
+    /// The primary's own answers need the full address too: if the replica has ended the call, its
+    /// number may be in use again.
+    fn reply(&self) -> ChainedReply<'_> {
+        ChainedReply { to: self.address, executed: &self.executed[FRAME_PREFIX_BYTES..] }
+    }
+}
+
+fn encode(replies: &Replies, call: u32) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(USUAL_FRAME_BYTES);
+    Message::Executed(replies.to_message(call).0).encode(&mut frame);
+    frame
 }
 
 /// Room for the reply to one write.

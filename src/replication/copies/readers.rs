@@ -2,6 +2,7 @@
 //! lease. No write is acknowledged here until each of them that has a copy knows of it, or has lost
 //! its lease.
 
+use crate::mirrors::lease::GrantedMirrorLease;
 use ringcached_calls::HeldCall;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
@@ -10,8 +11,6 @@ use ringcached_wire::MirrorLease;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
-
-use crate::mirrors::lease::GrantedMirrorLease;
 
 /// The holders of read leases. The control thread adds and removes them, and all workers look.
 #[derive(Debug, Default)]

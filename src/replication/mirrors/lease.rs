@@ -4,14 +4,13 @@
 //! renews it. So it needs no messages of its own. If it has lapsed, the next read is forwarded, and
 //! that revives all of the mirrors, unless the primary has ended the lease to let a write go on.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::Published;
 use ringcached_wire::MirrorLease;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The primary's side of a lease.
 #[derive(Debug)]

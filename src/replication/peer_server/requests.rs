@@ -1,12 +1,11 @@
 //! Executes the requests that other nodes forward, and replies once their copies are acknowledged.
 
 use crate::cluster_clock::ClusterClock;
-use crate::copies::batch::SentCopies;
 use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
 use crate::worker::replies::{PendingReplies, ReplyBuilder};
-use ringcached_calls::{Replies, Timer, respond, room_on_link, send_message};
-use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
+use ringcached_calls::{Replies, Timer, respond, room_on_link};
+use ringcached_links::{CALL_MS, DEFERRAL, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
 use ringcached_sync::Locked;
@@ -84,13 +83,13 @@ impl RequestServer {
         if !self.may_execute(link, message, now) {
             let mut replies = Replies::default();
             message.requests.iter().for_each(|_| replies.push(Reply::Refused));
-            return send_replies(link, message.call, &replies);
+            return replies.send(link, message.call);
         }
         let replies = self.run(link, message, now);
         let number = self.next_job;
         let waker = replies.copies().map(|_| self.waker(number));
         let Some(waker) = waker.filter(|waker| !replies.is_over(waker)) else {
-            return send_replies(link, message.call, &replies.into_replies());
+            return replies.send(link, message.call);
         };
         self.next_job += 1;
         self.jobs_bytes += replies.value_bytes();
@@ -163,21 +162,17 @@ impl RequestServer {
             let Some(job) = self.jobs.remove(&number) else { continue };
 
             self.jobs_bytes -= job.replies.value_bytes();
-            if let Some(copies) = job.replies.copies() {
-                self.record_wait(copies);
-            }
-            match job.replies.completed_chain() {
-                Some(chain) => chain.confirm(&job.link),
-                None => send_replies(&job.link, job.call, &job.replies.into_replies()),
-            }
+            self.record_wait(&job.replies, now);
+            job.replies.send(&job.link, job.call);
         }
     }
 
     /// Remembers a long wait for a replica. The node that forwarded the request cannot see it, and
     /// its slow log would blame this one.
-    fn record_wait(&self, sent: &SentCopies) {
-        let now = self.worker.clock().now();
-        let waited = now.since(sent.at);
+    fn record_wait(&self, replies: &PendingReplies, now: Timestamp) {
+        let Some(sent) = replies.copies() else { return };
+        // No client has waited while the acknowledgement was deferred.
+        let waited = now.since(if replies.is_chained() { sent.at + DEFERRAL } else { sent.at });
         if self.stats.slow_log.is_slow(waited)
             && let Some(replica) = sent.slowest_receiver()
         {
@@ -195,12 +190,6 @@ impl RequestServer {
 fn replica_wait_ms(deadline_ms: u64) -> u64 {
     let margin_ms = (deadline_ms / 5).min(CALL_MS - PEER_IDLE_MS);
     deadline_ms.min(CALL_MS) - margin_ms
-}
-
-/// Answers a call with requests. If there is no room for that, its deadline ends it.
-fn send_replies(link: &Link, call: u32, replies: &Replies) {
-    let (executed, large_values) = replies.to_message(call);
-    let _ = send_message(link, &Message::Executed(executed), &large_values);
 }
 
 #[cfg(test)]

@@ -315,10 +315,20 @@ impl PendingReplies {
         self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
     }
 
-    /// The chain of the replies, if the replica has passed them on.
-    pub(crate) fn completed_chain(&self) -> Option<&Chain> {
-        let chain = self.chain.as_ref()?;
-        self.copies.as_ref()?.completion.succeeded(0).then_some(chain)
+    /// Whether the replica was asked to pass the replies on.
+    pub(crate) fn is_chained(&self) -> bool {
+        self.chain.is_some()
+    }
+
+    /// Answers the call of another node, once the wait is over.
+    pub(crate) fn send(mut self, link: &Link, call: u32) {
+        match self.chain.take() {
+            Some(chain) if self.copies().is_some_and(|sent| sent.completion.succeeded(0)) => {
+                chain.confirm(link);
+            }
+            Some(chain) => chain.correct(link, &self.into_replies()),
+            None => self.into_replies().send(link, call),
+        }
     }
 
     /// The final replies. A write fails unless all live owners have acknowledged it.
