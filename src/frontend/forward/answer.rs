@@ -1,11 +1,11 @@
 //! The end of a deferred request, and what the mirrors learn from it.
 
 use super::call::ExecuteCall;
+use super::mirrored_write;
 use super::requests::DeferredRequests;
-use bytes::Bytes;
 use ringcached_calls::Value;
-use ringcached_protocol::item::{Failure, ItemFacts, Outcome, Request, Response};
-use ringcached_replication::{FetchedItem, Mirror, MirrorFetch, Worker};
+use ringcached_protocol::item::{Failure, ItemFacts, Outcome, Response};
+use ringcached_replication::{FetchedItem, Mirror, Worker};
 use ringcached_wire::{Reply, Role};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -62,15 +62,14 @@ impl Answer {
         number: usize,
         worker: &Worker,
     ) {
-        if let Some(fetch) = requests.mirrored_write(number) {
-            return self.replace_mirror(requests, number, fetch, worker);
+        if !requests.reads(number) {
+            return mirrored_write::abandon(requests, number, worker);
         }
         let (Ok((call, _)), Ok((response, value))) = (&self.result, self.result()) else { return };
         let found = may_be_mirrored(&response).zip(value);
         let Some(fetch) = requests.mirror_fetch(number) else {
             if let Some((facts, _)) = found
                 && self.was_forwarded
-                && requests.reads(number)
             {
                 let hash = requests.hash(number);
                 worker.mirrors().record_forwarded(hash, facts.cas, facts.value_len, worker.store());
@@ -85,29 +84,6 @@ impl Answer {
             }
             _ => worker.mirrors().remove(key.hash),
         }
-    }
-
-    /// Puts the value of a write in the place of its key's mirror.
-    fn replace_mirror(
-        &self,
-        requests: &DeferredRequests,
-        number: usize,
-        fetch: &MirrorFetch,
-        worker: &Worker,
-    ) {
-        let Request { key, op, .. } = requests.get(number);
-        let Ok((call, _)) = &self.result else {
-            return worker.mirrors().abandon_write(key.hash, worker.now());
-        };
-        let large_value = requests.large_value(number).cloned().map(Bytes::from_owner);
-        let value = large_value.as_ref().map_or(Value::Small(op.value()), Value::Large);
-        let item = match self.reply() {
-            Ok(Reply::ForMirror(Response { item: Some(facts), .. }, _, terms)) => {
-                Some(FetchedItem { source: call.target().node, facts, terms, value })
-            }
-            _ => None,
-        };
-        worker.mirrors().end_write(key, fetch, item.as_ref(), worker.store());
     }
 
     /// Whether another node was asked.

@@ -4,6 +4,7 @@
 use super::call::{Attempt, Attempts, CallTarget, ExecuteCall};
 use super::clock::BatchClock;
 use super::hedge::HedgedRead;
+use super::mirrored_write;
 use super::requests::{DeferredRequests, KeyRequests, State};
 use ringcached_calls::{CallOutcome, Replies};
 use ringcached_cluster::PlacedKey;
@@ -248,7 +249,20 @@ impl Dispatcher {
         let memory = self.worker.rpc().reply_memory();
         for (position, &number) in positions.clone().zip(numbers) {
             let fetch = self.requests.mirror_fetch(number);
-            let state = match outcome.replies().and_then(|replies| replies.get(position)) {
+            let reply = outcome.replies().and_then(|replies| replies.get(position));
+            if fetch.is_some()
+                && let Some(reply @ (Reply::Done(..) | Reply::ForMirror(..) | Reply::Failed(_))) =
+                    &reply
+            {
+                mirrored_write::end(
+                    &self.requests,
+                    number,
+                    call.target().node,
+                    reply,
+                    &self.worker,
+                );
+            }
+            let state = match reply {
                 _ if !self.requests.is_open(number) => continue,
                 Some(Reply::ForMirror(response, None, terms))
                     if self.requests.reads(number)

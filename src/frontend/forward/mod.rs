@@ -15,6 +15,7 @@
 //! | items that only the old fleet has | `read_through` |
 //! | flushes on all nodes | `flush` |
 //! | results, and the mirrors that they fill | `answer` |
+//! | writes that replace a mirror | `mirrored_write` |
 
 mod answer;
 mod call;
@@ -22,6 +23,7 @@ mod clock;
 mod dispatcher;
 mod flush;
 mod hedge;
+mod mirrored_write;
 mod postponed;
 mod read_through;
 mod requests;
@@ -320,9 +322,7 @@ impl Drop for Forwarding {
         let requests = self.requests();
         let worker = self.dispatcher.worker();
         for number in self.next..requests.len() {
-            if requests.mirrored_write(number).is_some() {
-                worker.mirrors().abandon_write(requests.hash(number), worker.clock().now());
-            }
+            mirrored_write::abandon(requests, number, worker);
         }
     }
 }

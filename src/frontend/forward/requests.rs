@@ -55,6 +55,8 @@ struct DeferredRequest {
     value_end: usize,
     large_value: Option<SharedValue>,
     mirror_fetch: Option<Box<MirrorFetch>>,
+    /// Whether it is a write that has yet to replace the mirror of its key.
+    owes_mirror: Cell<bool>,
     op: Op<'static>,
     wanted: Wanted,
     reads: bool,
@@ -166,6 +168,7 @@ impl DeferredRequests {
             value_end: self.bytes.len(),
             large_value: large_value.cloned(),
             mirror_fetch: None,
+            owes_mirror: Cell::new(false),
             op: request.op.with_value(b""),
             wanted: request.wanted,
             reads: request.reads(),
@@ -195,6 +198,7 @@ impl DeferredRequests {
     pub(crate) fn mirror_last(&mut self, fetch: MirrorFetch) {
         if let Some(entry) = self.entries.last_mut() {
             entry.mirror_fetch = Some(Box::new(fetch));
+            entry.owes_mirror.set(!entry.reads);
         }
     }
 
@@ -202,9 +206,9 @@ impl DeferredRequests {
         self.entries[number].mirror_fetch.as_deref()
     }
 
-    /// The fetch of a write that is to replace this node's mirror.
-    pub(super) fn mirrored_write(&self, number: usize) -> Option<&MirrorFetch> {
-        if self.reads(number) { None } else { self.mirror_fetch(number) }
+    /// The fetch of a write that is to replace this node's mirror. It is only returned once.
+    pub(super) fn take_mirrored_write(&self, number: usize) -> Option<&MirrorFetch> {
+        if self.entries[number].owes_mirror.take() { self.mirror_fetch(number) } else { None }
     }
 
     pub(super) fn hash(&self, number: usize) -> KeyHash {

@@ -213,6 +213,18 @@ fn a_write_whose_client_has_gone_leaves_no_old_mirror() {
     assert_eq!(scene.ask(scene.mirror, READ), NEW);
 }
 
+#[test]
+fn a_write_replaces_its_mirror_while_the_rest_of_its_pipeline_waits() {
+    let Scene { mut world, mirror, other, .. } = Scene::new(1);
+    let slow = (0..99).find(|key| owners(&world, &key.to_string())[0] == other).unwrap();
+    world.stall_link(mirror, other);
+    let mut writer = Client::new(mirror);
+    writer.begin(&mut world, &format!("{WRITE}delete {slow}\r\n"));
+    advance(&mut world, 20);
+    assert_eq!(writer.poll(&world), None);
+    assert_eq!(local_answer(&mut world, mirror).as_deref(), Some(NEW));
+}
+
 /// With odd seeds, the end of a process is reported.
 #[test]
 #[ignore = "full suite"]
