@@ -56,12 +56,22 @@ pub(super) struct HeldMirrorLease {
     source: NodeId,
     number: u32,
     until_ms: AtomicU64,
+    /// Mirrors answer until then. That is earlier as long as no read has set out to renew the lease.
+    answers_until_ms: AtomicU64,
 }
 
 impl HeldMirrorLease {
     #[inline]
     pub(super) fn holds(&self, primary: NodeId, now: Timestamp) -> bool {
-        self.source == primary && now.unix_ms() < self.until_ms.load(Ordering::Relaxed)
+        self.source == primary && now.unix_ms() < self.answers_until_ms.load(Ordering::Relaxed)
+    }
+
+    /// Lets all other reads use the rest of the lease, while one is forwarded.
+    pub(super) fn begin_renewal(&self, now: Timestamp) {
+        if !self.holds(self.source, now) {
+            self.answers_until_ms
+                .fetch_max(self.until_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
     }
 }
 
@@ -80,11 +90,18 @@ impl HeldMirrorLeases {
         let MirrorLease { number, duration_ms } = granted;
         let known = self.0.load().get(&source).filter(|lease| lease.number == number).cloned();
         let lease = known.unwrap_or_else(|| {
-            let lease = Arc::new(HeldMirrorLease { source, number, until_ms: AtomicU64::new(0) });
+            let lease = Arc::new(HeldMirrorLease {
+                source,
+                number,
+                until_ms: 0.into(),
+                answers_until_ms: 0.into(),
+            });
             self.0.update(|leases| leases.insert(source, Arc::clone(&lease)));
             lease
         });
         lease.until_ms.fetch_max(asked.after_ms(duration_ms.into()).unix_ms(), Ordering::Relaxed);
+        let renewal = asked.after_ms(u64::from(duration_ms) * 3 / 4);
+        lease.answers_until_ms.fetch_max(renewal.unix_ms(), Ordering::Relaxed);
         lease
     }
 
@@ -111,6 +128,8 @@ mod tests {
         let lease = granted.renew(NOW.after_ms(50));
         let held = HeldMirrorLeases::default().renew(PRIMARY, lease, NOW.after_ms(50));
         granted.renew(NOW);
+        assert!(!held.holds(PRIMARY, NOW.after_ms(125)), "one read has to renew it");
+        held.begin_renewal(NOW.after_ms(125));
         assert!(held.holds(PRIMARY, NOW.after_ms(149)) && !held.holds(PRIMARY, NOW.after_ms(150)));
         assert!(!granted.try_end(NOW.after_ms(150)) && !granted.has_ended(lease.number));
         assert!(granted.try_end(NOW.after_ms(151)) && granted.has_ended(lease.number));

@@ -31,7 +31,7 @@ pub struct Mirror {
     cas: u64,
     version: Version,
     expiry: Expiry,
-    /// Under this lease, changes of the item are announced until `term_end`. None without a term.
+    /// Under this lease, changes of the item are announced until `term_end`.
     lease: Option<Arc<HeldMirrorLease>>,
     term_end: Timestamp,
     stamp: ChangeStamp,
@@ -149,6 +149,9 @@ impl MirrorFetch {
         access: super::CopyAccess,
     ) -> Self {
         let now = access.now;
+        if let Some(lease) = held.as_ref().and_then(|held| held.lease.as_ref()) {
+            lease.begin_renewal(now);
+        }
         let credit = held.as_ref().map_or(MirrorCredit::FIRST, |held| {
             let credit = held.credit.after_reads(held.reads.load(Ordering::Relaxed));
             if now < held.term_end && held.stamp != stamp { credit.after_change() } else { credit }
@@ -226,7 +229,7 @@ impl MirrorFetch {
                 Ttl::Forever => Expiry::Never,
                 Ttl::Seconds(seconds) => Expiry::after(seconds, self.began),
             },
-            lease: (item.terms.term_ms > 0)
+            lease: (item.terms.lease.duration_ms > 0)
                 .then(|| leases.renew(item.source, item.terms.lease, self.began)),
             term_end: self.began.after_ms(item.terms.term_ms.into()),
             stamp,
