@@ -247,11 +247,11 @@ impl Peer {
         }
     }
 
-    /// Ends a call whose replies have come by way of a replica.
+    /// Ends a call whose replies have come by way of a replica, unless they are a repetition.
     pub(crate) fn answered_by_replica(
         &self,
         address: CallAddress,
-        outcome: CallOutcome,
+        outcome: impl FnOnce() -> CallOutcome,
         now: Timestamp,
     ) {
         let call = self.lock_for(address).and_then(|mut state| {
@@ -259,7 +259,7 @@ impl Peer {
             state.calls.end(address.call)
         });
         if let Some(call) = call {
-            call.end(outcome);
+            call.end(outcome());
         }
     }
 

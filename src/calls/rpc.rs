@@ -157,7 +157,7 @@ impl Rpc {
         ChainedReply { to, executed }: ChainedReply<'_>,
         now: Timestamp,
     ) {
-        let outcome = match &Message::decode(executed) {
+        let outcome = || match &Message::decode(executed) {
             Ok(Message::Executed(executed)) => {
                 CallOutcome::Replied(Box::new(Replies::received(executed, None)))
             }
