@@ -486,7 +486,6 @@ impl ControlLoop {
         self.send_messages();
         let _ = timeout(TickPace::Busy.period(), self.inbox.wait()).await;
         self.handle_events();
-        // A tick also sends the messages that wait to be batched.
         self.tick();
     }
 
