@@ -31,6 +31,11 @@ pub(super) struct Contact {
     trusted_from: Option<u64>,
     has_taken_values: bool,
     refills: u64,
+    /// Its last report had nothing new for the log after this many changes.
+    level_at: Option<u64>,
+    /// The changes of the log and the facts by which `trusted_from` was last decided. Like `level_at`, it
+    /// saves comparing every node's version vector again after each input.
+    judged_at: Option<(u64, PeerFacts)>,
 }
 
 #[derive(Clone, Debug)]
@@ -83,9 +88,26 @@ impl Contact {
             }
             _ => self.start_over(),
         }
+        self.level_at = None;
+        self.judged_at = None;
         self.owes_reply |= report.wants_reply;
         let refills = report.terms.refills;
         refills > self.heard.replace(report).map_or(0, |last| last.terms.refills)
+    }
+
+    /// Whether the node has reported records that the log lacks.
+    pub(super) fn is_ahead_of(&self, log: &EpochLog) -> bool {
+        self.level_at != Some(log.changes())
+            && self.heard().is_some_and(|report| {
+                report.progress.iter().any(|(&run, &theirs)| log.is_behind(run, theirs))
+            })
+    }
+
+    /// Makes [`Self::is_ahead_of`] cheap until the log or the report changes, if it is false.
+    pub(super) fn compare_with(&mut self, log: &EpochLog) {
+        if !self.is_ahead_of(log) {
+            self.level_at = Some(log.changes());
+        }
     }
 
     /// Makes a report due at once.
@@ -102,6 +124,10 @@ impl Contact {
         own_runs: &[RunId],
         slept_at_sequence: u64,
     ) {
+        let inputs = (log.changes(), self.facts);
+        if self.judged_at.replace(inputs) == Some(inputs) {
+            return;
+        }
         let heard = if slept_at_sequence == 0 { self.heard() } else { None };
         let Some(report) = heard.or(self.answer_after(me, slept_at_sequence)) else {
             return;
@@ -140,6 +166,7 @@ impl Contact {
 
     /// Stops taking the values that are on their way.
     pub(super) fn distrust(&mut self) {
+        self.judged_at = None;
         self.trusted_from = None;
     }
 
@@ -223,9 +250,10 @@ impl Contact {
         log: &'a EpochLog,
     ) -> impl Iterator<Item = &'a Epoch> {
         self.heard.iter().flat_map(move |heard| {
-            let runs = log.progress().filter(move |&(run, mine)| {
-                (run == me || heard.terms.wants_all) && mine.continues(heard.position(run))
-            });
+            let all = heard.terms.wants_all.then(|| log.progress()).into_iter().flatten();
+            let own = (!heard.terms.wants_all).then(|| (me, log.progress_of(me)));
+            let runs =
+                all.chain(own).filter(move |&(run, mine)| mine.continues(heard.position(run)));
             runs.flat_map(|(run, _)| log.after(run, heard.position(run)))
         })
     }

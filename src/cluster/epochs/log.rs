@@ -61,7 +61,11 @@ impl EpochLog {
     }
 
     pub(super) fn position(&self, run: RunId) -> u64 {
-        self.runs.get(&run).map_or(0, |records| records.progress().position)
+        self.progress_of(run).position
+    }
+
+    pub(super) fn progress_of(&self, run: RunId) -> RunProgress {
+        self.runs.get(&run).map(RunRecords::progress).unwrap_or_default()
     }
 
     /// Whether another node knows more of a writer, and that still matters.

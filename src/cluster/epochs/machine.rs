@@ -356,14 +356,12 @@ impl Epochs {
     pub fn advance(&mut self, now: Timestamp) -> Vec<Doubt> {
         if now >= self.idle_until {
             self.end_orphans(now);
+            self.contacts.values_mut().for_each(|contact| contact.compare_with(&self.log));
             let has_all_answers = self.awaited().count() == self.answers().count();
             if has_all_answers {
                 self.skip_trimmed_records(now);
             }
-            let has_heard_all = has_all_answers
-                && !self.answers().any(|report| {
-                    report.progress.iter().any(|(&run, &theirs)| self.log.is_behind(run, theirs))
-                });
+            let has_heard_all = has_all_answers && self.answers_ahead().next().is_none();
             if has_heard_all && !self.is_unheard {
                 self.try_to_wake(now);
             }
@@ -384,11 +382,11 @@ impl Epochs {
             if let Some(own) = &mut self.own {
                 own.is_active |= is_active;
             }
+            let journaling: Vec<&Epoch> =
+                self.log.last_of_each().filter(|epoch| !epoch.terms.journaled.is_empty()).collect();
             for contact in self.contacts.values_mut() {
                 contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
-                for epoch in
-                    self.log.last_of_each().filter(|epoch| contact.is_trusted_despite(epoch))
-                {
+                for epoch in journaling.iter().filter(|epoch| contact.is_trusted_despite(epoch)) {
                     let bridge = self
                         .bridged
                         .entry(epoch.id)
@@ -419,7 +417,7 @@ impl Epochs {
         let has_more = |report: &&EpochReport| {
             report.progress.iter().any(|(&run, theirs)| theirs.continues(self.log.position(run)))
         };
-        let source = self.answers().find(has_more).and_then(EpochReport::sender);
+        let source = self.answers_ahead().find(has_more).and_then(EpochReport::sender);
         let poll = |(&node, contact): (&NodeId, &mut Contact)| {
             let mut report = draft.clone();
             report.terms.wants_all = source.is_some_and(|source| source.node == node);
@@ -583,7 +581,7 @@ impl Epochs {
 
     fn skip_trimmed_records(&mut self, now: Timestamp) {
         let mut trimmed: BTreeMap<RunId, u32> = BTreeMap::new();
-        for (&run, &theirs) in self.answers().flat_map(|report| &report.progress) {
+        for (&run, &theirs) in self.answers_ahead().flat_map(|report| &report.progress) {
             let has_next = |report: &EpochReport| {
                 report
                     .progress
@@ -732,6 +730,12 @@ impl Epochs {
 
     fn answers(&self) -> impl Iterator<Item = &EpochReport> {
         self.awaited().filter_map(|contact| contact.answer_after(self.me, self.slept_at_sequence))
+    }
+
+    /// The answers of the nodes that have records which this one lacks.
+    fn answers_ahead(&self) -> impl Iterator<Item = &EpochReport> {
+        let ahead = self.awaited().filter(|contact| contact.is_ahead_of(&self.log));
+        ahead.filter_map(|contact| contact.answer_after(self.me, self.slept_at_sequence))
     }
 
     /// What all reports have in common.
