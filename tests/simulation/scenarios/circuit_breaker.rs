@@ -4,6 +4,8 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 
+use ringcached_cluster::ReadFrom;
+
 /// How long a read waits for the primary before it asks a second replica.
 const HEDGE_MS: u64 = 25;
 
@@ -37,7 +39,8 @@ fn stat(world: &mut World, name: &str) -> String {
 }
 
 fn three_nodes(seed: u64) -> World {
-    let mut world = World::new(seed, &Plan::DEFAULT);
+    // A replica with a read lease would not ask the primary.
+    let mut world = World::new(seed, &Plan { read_from: ReadFrom::Primary, ..Plan::DEFAULT });
     wait_until_settled(&mut world, seed, "at the start");
     world
 }

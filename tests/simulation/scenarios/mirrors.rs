@@ -7,6 +7,7 @@ use crate::harness::filler::Filler;
 use crate::harness::random::Random;
 use crate::harness::run::{Plan, advance, ask, run_in, wait_until, wait_until_settled};
 use crate::harness::world::World;
+use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::scenarios::replica_reads::{owners, sum_counter};
 use ringcached_cluster::ReadFrom;
 use ringcached_gossip::GossipConfig;
@@ -165,8 +166,7 @@ fn a_second_write_waits_for_the_invalidation_of_the_first() {
 #[test]
 fn a_stalled_mirror_delays_one_write_for_a_mirror_lease_and_is_not_revived() {
     let mut scene = Scene::new(1);
-    let is_neighbour = |key: &String| owners(&scene.world, key) == [scene.primary, scene.replica];
-    let neighbour = (0..1000).map(|key| key.to_string()).find(is_neighbour).unwrap();
+    let neighbour = key_owned_by(&scene.world, scene.primary, scene.replica);
     scene.ask(scene.primary, &format!("set {neighbour} 0 0 1\r\nx\r\n"));
     scene.world.invalidations_until_loss = Some(0);
     // The other nodes' terms end.
@@ -444,15 +444,21 @@ fn reads_of_a_mirror_keep_the_item_alive_at_its_owners() {
     let owners = owners(&world, "hot");
     let mirror = (0..5).find(|node| !owners.contains(node)).unwrap();
     let mut filler = Filler::new();
+    let neighbour = key_owned_by(&world, owners[0], owners[1]);
+    ask(&mut world, &mut Client::new(0), &format!("set {neighbour} 0 0 1\r\nx\r\n"));
     ask(&mut world, &mut Client::new(0), "set hot 0 0 1\r\n1\r\n");
     for _ in 0..25 {
+        // Another key renews the mirror lease, so the primary never sees a read of this one.
+        for _ in 0..4 {
+            ask(&mut world, &mut Client::new(mirror), &format!("get {neighbour}\r\n"));
+        }
         for _ in 0..5 {
             assert_eq!(ask(&mut world, &mut Client::new(mirror), READ), OLD);
         }
         ask(&mut world, &mut Client::new(0), &filler.write_and_read(40));
         advance(&mut world, 1000);
     }
-    assert!(sum_counter(&world, |sums| sums.reads_from_mirror) > 100);
+    assert!(sum_counter(&world, |sums| sums.reads_from_mirror) > 75 + 100);
     for owner in owners {
         assert!(world.nodes[owner].up.as_ref().unwrap().parts.store.stats().evicted > 0);
         assert_eq!(local_answer(&mut world, owner).as_deref(), Some(OLD), "at node {owner}");
@@ -530,10 +536,14 @@ fn most_reads_of_the_hot_keys_are_local_and_one_lost_invalidation_is_found() {
     assert!(shares[0] < 50 && shares[1] > 15, "{shares:?} % are forwarded and mirrored");
     history.check_exactly_once();
 
-    let mut world = World::new(1, &plan);
-    world.invalidations_until_loss = Some(30);
-    let (history, _) = run_in(world, 1, &plan);
-    let failure = catch_unwind(AssertUnwindSafe(|| history.check_exactly_once())).unwrap_err();
+    // A loss does no harm if the next write of the key comes before the next read of that mirror.
+    let mut failures = (30..35).filter_map(|others| {
+        let mut world = World::new(1, &plan);
+        world.invalidations_until_loss = Some(others);
+        let (history, _) = run_in(world, 1, &plan);
+        catch_unwind(AssertUnwindSafe(|| history.check_exactly_once())).err()
+    });
+    let failure = failures.next().expect("a loss is found");
     let message = failure.downcast_ref::<String>().unwrap();
     assert!(
         ["stale read", "came back", "went back"].iter().any(|symptom| message.contains(symptom)),
