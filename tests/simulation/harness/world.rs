@@ -106,6 +106,8 @@ pub(crate) struct World {
     pub(crate) reports: Vec<(u64, usize, ControlEffect)>,
     /// If set, it counts what is sent, and links hold back the frames that can wait.
     pub(crate) traffic: Option<SentTraffic>,
+    /// If set, controllers only draw their conclusions this often, as real ones do when events pile up.
+    pub(crate) round_ms: Option<u64>,
     /// The last arrival over each link: frames sent later arrive later.
     arrivals: BTreeMap<(usize, usize), u64>,
 }
@@ -300,6 +302,7 @@ impl World {
             invalidations_until_loss: None,
             reports: Vec::new(),
             traffic: None,
+            round_ms: None,
             arrivals: BTreeMap::new(),
         };
         for _ in 0..nodes {
@@ -664,7 +667,8 @@ impl World {
             }
             let is_running = self.nodes[number].leaving != Some(Leaving::Announcing);
             let Some(up) = &mut self.nodes[number].up else { continue };
-            let is_its_turn = (now_ms + number as u64).is_multiple_of(TICK_MS);
+            let is_its_turn =
+                (now_ms + number as u64).is_multiple_of(self.round_ms.unwrap_or(TICK_MS));
             let is_due = Duration::from_millis(now_ms - up.ticked_at_ms)
                 >= TickPace::Asleep.period()
                 || is_its_turn && up.controller.pace() != TickPace::Asleep;
@@ -760,7 +764,9 @@ impl World {
                         transmit.send(&up.parts.peers);
                     }
                 }
-                up.controller.finish_events().unwrap();
+                if self.round_ms.is_none() {
+                    up.controller.finish_events().unwrap();
+                }
                 self.process_effects(to);
             }
             Delivery::Link { one, other, generations } => {

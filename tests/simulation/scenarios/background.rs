@@ -31,9 +31,12 @@ fn asleep(nodes: usize) -> World {
     let mut world =
         World::new(SEED, &Plan { nodes, conditions: Conditions::Full, ..Plan::DEFAULT });
     world.has_delay_spikes = false;
+    // A hundred nodes that start together would otherwise take many minutes to simulate.
+    world.round_ms = Some(50);
     wait_until_settled(&mut world, SEED, "at the start");
     // The last news of the start is still spreading.
     advance(&mut world, 2000);
+    world.round_ms = None;
     wait_until(&mut world, "all nodes to sleep", |world| sleepers(world) == nodes);
     world
 }
