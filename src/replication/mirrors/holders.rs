@@ -68,23 +68,23 @@ impl MirrorHolders {
         let count_max = self.count_max.load(Ordering::Relaxed) as u64;
         let room = count_max.saturating_sub(self.count.load(Ordering::Relaxed) as u64);
         let term_ms = TERM_MS_MAX * room / count_max.max(1);
-        if term_ms == 0 {
-            return 0;
-        }
         let mut shard = self.shard(hash);
         shard.last_serial = shard.last_serial.wrapping_add(1);
         let serial = shard.last_serial;
         let until_s = now.after_ms(term_ms + 1).unix_s();
-        let holders = shard.keys.entry(hash).or_default();
-        if let Some(holder) = holders.iter_mut().find(|holder| holder.node == node) {
+        let mut holders = shard.keys.get_mut(&hash).into_iter().flatten();
+        if let Some(holder) = holders.find(|holder| holder.node == node) {
+            let left_ms = (1000 * u64::from(holder.until_s)).saturating_sub(now.unix_ms());
             *holder = Holder {
                 node,
                 until_s: until_s.max(holder.until_s),
                 serial,
                 lease: lease.max(holder.lease),
             };
-        } else {
-            holders.push(Holder { node, until_s, serial, lease });
+            return term_ms.max(left_ms) as u32;
+        }
+        if term_ms > 0 {
+            shard.keys.entry(hash).or_default().push(Holder { node, until_s, serial, lease });
             self.count.fetch_add(1, Ordering::Relaxed);
         }
         term_ms as u32
@@ -159,8 +159,9 @@ impl MirrorHolders {
 /// Four times the stripes of the largest store, so that writers rarely meet here.
 const SHARDS: usize = 256;
 
-/// The longest term. A mirror that is read costs one forwarded request for each.
-const TERM_MS_MAX: u64 = 30_000;
+/// The longest term. A mirror that is read costs one forwarded request for each, and most mirrors of
+/// a skewed workload are read only a few times a minute.
+const TERM_MS_MAX: u64 = 300_000;
 
 /// The time that it takes to sweep all shards.
 const SWEEP_MS: u64 = 4096;
@@ -223,7 +224,8 @@ mod tests {
     fn terms_shrink_as_the_room_fills_up() {
         let holders = with_room(3);
         let terms = [1, 2, 3, 4].map(|key| holders.add(KeyHash(key), NODE, 0, NOW));
-        assert_eq!(terms, [30_000, 20_000, 10_000, 0]);
+        assert_eq!(terms, [300_000, 200_000, 100_000, 0]);
+        assert_eq!(holders.add(KeyHash(1), NODE, 0, NOW), 299_500, "a renewal needs no room");
         assert_eq!(holders.bytes(), 3 * HOLDER_BYTES);
     }
 }

@@ -168,15 +168,11 @@ fn a_stalled_mirror_delays_one_write_for_a_mirror_lease_and_is_not_revived() {
     let mut scene = Scene::new(1);
     let neighbour = key_owned_by(&scene.world, scene.primary, scene.replica);
     scene.ask(scene.primary, &format!("set {neighbour} 0 0 1\r\nx\r\n"));
-    scene.world.invalidations_until_loss = Some(0);
-    // The other nodes' terms end.
-    advance(&mut scene.world, 32_000);
-    scene.ask(scene.mirror, READ);
-
     scene.world.stall_link(scene.primary, scene.mirror);
     let waited_ms = scene.write_ms();
     assert!(waited_ms < detection_ms() / 8, "{waited_ms} ms");
     assert_eq!(local_answer(&mut scene.world, scene.mirror), None);
+    scene.world.invalidations_until_loss = Some(0);
     scene.world.resume_link(scene.primary, scene.mirror);
     // These renew the lease, and the invalidation never arrives.
     for _ in 0..5 {
@@ -537,7 +533,8 @@ fn most_reads_of_the_hot_keys_are_local_and_one_lost_invalidation_is_found() {
     history.check_exactly_once();
 
     // A loss does no harm if the next write of the key comes before the next read of that mirror.
-    let mut failures = (30..35).filter_map(|others| {
+    let mut failures = (30..200).step_by(17).filter_map(|others| {
+        println!("losing the invalidation after {others} others");
         let mut world = World::new(1, &plan);
         world.invalidations_until_loss = Some(others);
         let (history, _) = run_in(world, 1, &plan);
