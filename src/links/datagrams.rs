@@ -4,9 +4,11 @@
 //! reads until the socket is empty, so it makes one extra call after each packet that arrives
 //! alone. Here a read that does not fill its buffers ends the batch, and the runtime reports the
 //! next packet. quinn also polls for writability before each packet. Here that poll waits only
-//! after a failed send. Long runs of packets are sent as one [`Burst`].
+//! after a failed send. Long runs of packets are sent as one [`Burst`], and single ones for several
+//! peers as one [`Fanout`].
 
 use crate::burst::{self, Burst, TRANSMIT_PACKETS_MAX};
+use crate::fanout::Fanout;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use ringcached_sync::Locked;
@@ -14,6 +16,7 @@ use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -53,26 +56,45 @@ struct Datagrams {
     is_full: AtomicBool,
     /// Packets that count as sent, and wait for more. Only the lane's thread takes this lock.
     burst: Mutex<Burst>,
+    /// It is empty while there is a burst, so that packets stay in order.
+    fanout: Mutex<Fanout>,
     this: Weak<Self>,
 }
 
 impl Datagrams {
     fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
+        let fanout = Mutex::new(Fanout::new(&socket)?);
         let socket = tokio::net::UdpSocket::from_std(socket)?;
         Ok(Arc::new_cyclic(|this| Self {
             socket,
             state,
             is_full: AtomicBool::new(false),
             burst: Mutex::default(),
+            fanout,
             this: Weak::clone(this),
         }))
     }
 
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self
-            .socket
-            .try_io(Interest::WRITABLE, || self.state.send((&self.socket).into(), transmit));
+        self.write(|| self.state.send((&self.socket).into(), transmit))
+    }
+
+    fn send_fanout(&self, fanout: &mut Fanout) -> io::Result<()> {
+        if fanout.is_empty() { Ok(()) } else { self.write(|| fanout.send(self.socket.as_fd())) }
+    }
+
+    /// As a new task, this runs after those of the other connections that are about to send.
+    async fn send_fanout_soon(self: Arc<Self>) {
+        while self.send_fanout(&mut self.fanout.locked()).is_err() {
+            if self.socket.writable().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn write(&self, send: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let sent = self.socket.try_io(Interest::WRITABLE, send);
         if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.is_full.store(true, Ordering::Relaxed);
         }
@@ -114,6 +136,15 @@ impl AsyncUdpSocket for Datagrams {
             return Ok(());
         }
         self.send_burst(burst)?;
+        let fanout = &mut *self.fanout.locked();
+        let is_first = fanout.is_empty();
+        if fanout.try_add(transmit) {
+            if is_first && let Some(this) = self.this.upgrade() {
+                tokio::spawn(this.send_fanout_soon());
+            }
+            return Ok(());
+        }
+        self.send_fanout(fanout)?;
         match self.this.upgrade() {
             Some(this) if burst.try_add(transmit) => {
                 tokio::spawn(this.send_burst_soon());
@@ -201,6 +232,7 @@ impl fmt::Debug for WritableWaiter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quinn::udp::EcnCodepoint;
     use std::future::poll_fn;
     use std::net::Ipv4Addr;
     use std::time::Duration;
@@ -254,8 +286,13 @@ mod tests {
         {
             let contents = &vec![number; count * bytes];
             let segment_size = (count > 1).then_some(bytes);
-            let transmit =
-                Transmit { destination, ecn: None, src_ip: None, contents, segment_size };
+            let transmit = Transmit {
+                destination,
+                ecn: Some(EcnCodepoint::Ect0),
+                src_ip: None,
+                contents,
+                segment_size,
+            };
             socket.try_send(&transmit).unwrap();
             packets.extend(contents.chunks(bytes).map(<[u8]>::to_vec));
         }

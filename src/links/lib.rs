@@ -19,6 +19,7 @@ mod burst;
 mod certificate;
 mod datagrams;
 mod deferred;
+mod fanout;
 mod handshake;
 mod link;
 mod liveness;

@@ -1,0 +1,128 @@
+//! Collects the single packets that a lane has for its peers, so that the kernel takes them in one call.
+
+use quinn::udp::{EcnCodepoint, Transmit};
+use socket2::SockRef;
+use std::io;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::ops::Range;
+use std::os::fd::BorrowedFd;
+
+/// More packets than this would save little more, and delay the first one.
+const PACKETS_MAX: usize = 16;
+
+/// What quinn marks its packets with, unless the path has turned out not to support that.
+const USUAL_MARK: EcnCodepoint = EcnCodepoint::Ect0;
+
+/// Packets that wait to be sent. They go without control messages, so they get the socket's own
+/// source address and congestion mark.
+#[derive(Debug)]
+pub(crate) struct Fanout {
+    source: IpAddr,
+    packets: Vec<(SocketAddr, Range<usize>)>,
+    bytes: Vec<u8>,
+}
+
+impl Fanout {
+    pub(crate) fn new(socket: &UdpSocket) -> io::Result<Self> {
+        // If the mark cannot be set, quinn notices that, and does without it.
+        _ = SockRef::from(socket).set_tos_v4(USUAL_MARK as u32);
+        _ = SockRef::from(socket).set_tclass_v6(USUAL_MARK as u32);
+        Ok(Self { source: socket.local_addr()?.ip(), packets: Vec::new(), bytes: Vec::new() })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.packets.is_empty()
+    }
+
+    /// Adds a packet, if there is room and it needs no control message.
+    pub(crate) fn try_add(&mut self, transmit: &Transmit<'_>) -> bool {
+        let fits = self.packets.len() < PACKETS_MAX
+            && transmit.segment_size.is_none()
+            && transmit.ecn == Some(USUAL_MARK)
+            && transmit.src_ip.is_none_or(|source| source == self.source);
+        if fits {
+            let start = self.bytes.len();
+            self.bytes.extend_from_slice(transmit.contents);
+            self.packets.push((transmit.destination, start..self.bytes.len()));
+        }
+        fits
+    }
+
+    /// Sends all packets. It only fails if the socket is full, and then keeps the rest.
+    pub(crate) fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<()> {
+        while !self.is_empty() {
+            let done = match self.send_some(socket) {
+                Ok(sent) => sent,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+                // The first packet cannot be delivered, which to QUIC is a loss like any other.
+                Err(_) => 1,
+            };
+            self.packets.drain(..done);
+        }
+        self.bytes.clear();
+        Ok(())
+    }
+
+    fn send_some(&self, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        #[cfg(target_os = "linux")]
+        if self.packets.len() > 1 {
+            return self.send_together(socket);
+        }
+        let (to, range) = self.packets[0].clone();
+        SockRef::from(&socket).send_to(&self.bytes[range], &to.into()).map(|_| 1)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn send_together(&self, socket: BorrowedFd<'_>) -> io::Result<usize> {
+        use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
+        use smallvec::SmallVec;
+
+        let mut parts = SmallVec::<[_; PACKETS_MAX]>::new();
+        for (to, range) in &self.packets {
+            let contents = [io::IoSlice::new(&self.bytes[range.clone()])];
+            parts.push((SocketAddrAny::from(*to), contents, SendAncillaryBuffer::default()));
+        }
+        let mut headers = SmallVec::<[_; PACKETS_MAX]>::new();
+        for (to, contents, control) in &mut parts {
+            headers.push(MMsgHdr::new_with_addr(to, contents, control));
+        }
+        Ok(sendmmsg(socket, &mut headers, SendFlags::empty())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quinn::udp::{RecvMeta, UdpSocketState};
+    use std::io::IoSliceMut;
+    use std::net::Ipv4Addr;
+    use std::os::fd::AsFd;
+    use std::time::Duration;
+
+    #[test]
+    fn each_peer_gets_its_marked_packet_even_if_another_is_undeliverable() {
+        let [ours, one, two] = [0; 3].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+        let states = [&one, &two].map(|socket| UdpSocketState::new(socket.into()).unwrap());
+        let mut fanout = Fanout::new(&ours).unwrap();
+        for (to, bytes) in [(&one, 1), (&one, 70_000), (&two, 2)] {
+            let transmit = Transmit {
+                destination: to.local_addr().unwrap(),
+                ecn: Some(USUAL_MARK),
+                contents: &vec![0; bytes],
+                segment_size: None,
+                src_ip: None,
+            };
+            assert!(fanout.try_add(&transmit));
+            let src_ip = Some(Ipv4Addr::new(127, 0, 0, 2).into());
+            assert!(!fanout.try_add(&Transmit { src_ip, ..transmit }));
+        }
+        fanout.send(ours.as_fd()).unwrap();
+        for ((socket, bytes), state) in [(&one, 1), (&two, 2)].into_iter().zip(states) {
+            socket.set_nonblocking(false).unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+            let mut meta = [RecvMeta::default()];
+            state.recv(socket.into(), &mut [IoSliceMut::new(&mut [0; 9])], &mut meta).unwrap();
+            assert_eq!((meta[0].len, meta[0].ecn), (bytes, Some(USUAL_MARK)));
+        }
+    }
+}
