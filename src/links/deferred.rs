@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// How long a deferred frame waits for another. QUIC would soon send a packet anyway, with nothing but
 /// an acknowledgement.
-pub const DEFERRAL: Duration = Duration::from_millis(3);
+pub const DEFERRAL: Duration = Duration::from_millis(7);
 
 /// The links of a lane that have had frames deferred since their last flush.
 #[derive(Default)]

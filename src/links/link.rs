@@ -25,8 +25,8 @@ const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes that a link holds back until it sends something else, or is flushed.
 const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
 
-/// Piggybacked frames leave by themselves once they nearly fill a packet.
-const PIGGYBACKED_BYTES_HIGH: usize = 1100;
+/// Piggybacked frames leave by themselves once they fill a few packets, which then wake the peer once.
+const PIGGYBACKED_BYTES_HIGH: usize = 8000;
 
 /// A connection to another node. A link that has ended is never reused: the next connection to that
 /// node is a new link.
@@ -234,7 +234,7 @@ impl Link {
         Ok(())
     }
 
-    /// Appends frames that can wait for a packet that is sent anyway, or until they fill one. Unlike
+    /// Appends frames that can wait for a packet that is sent anyway, or until they fill several. Unlike
     /// deferred frames, they wait however long that takes.
     ///
     /// # Errors
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn piggybacked_frames_leave_with_any_other_or_once_they_fill_a_packet() {
+    fn piggybacked_frames_leave_with_any_other_or_once_they_fill_several_packets() {
         let (link, wakes) = link(1 << 20);
         let woken = || wakes.load(Ordering::Relaxed);
         link.piggyback(frame(96)).unwrap();

@@ -288,7 +288,10 @@ async fn write(link: &Link, ready: &Notify, mut send: SendStream) -> String {
         link.swap_outgoing(&mut bytes);
         if bytes.is_empty() {
             ready.notified().await;
-            coalesce(link).await;
+            // The controller sends all that it has in one go.
+            if LinkPurpose::of(link.lane()) != LinkPurpose::First {
+                coalesce(link).await;
+            }
             continue;
         }
         // quinn copies each piece and keeps the copy until the peer acknowledges it.

@@ -68,7 +68,7 @@ const PACKETS_PER_ACK: u32 = 8;
 
 /// The longest wait of an acknowledgement. After heavy loss a window may hold fewer than
 /// [`PACKETS_PER_ACK`], and the sender then pauses for this long.
-const ACK_DELAY: Duration = Duration::from_millis(5);
+const ACK_DELAY: Duration = Duration::from_millis(10);
 
 /// The assumed round trip until one is measured. A lost first packet is sent again after three of
 /// them.
