@@ -23,7 +23,7 @@ pub(super) struct RequestServer {
     cluster_clock: ClusterClock,
     stats: Arc<RequestStats>,
     delays: Arc<Delays>,
-    jobs: BTreeMap<u64, Job>,
+    jobs: BTreeMap<u64, Box<Job>>,
     /// The bytes of all replies that wait for acknowledgements.
     jobs_bytes: usize,
     next_job: u64,
@@ -97,7 +97,8 @@ impl RequestServer {
         let timer = Timer::new(self.worker.rpc().timers());
         timer.set(due, &waker);
         let link = Arc::clone(link);
-        self.jobs.insert(number, Job { link, call: message.call, replies, _timer: timer });
+        self.jobs
+            .insert(number, Box::new(Job { link, call: message.call, replies, _timer: timer }));
     }
 
     /// Whether this node may execute the requests of a call at all.
