@@ -6,7 +6,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The commit of the previous release.
-const PREVIOUS: &str = "8a5db6def2beaa474832794230d7ee3548f1b842";
+const PREVIOUS: &str = "15afaa54df6d65c643a4c9f3134933b3fa26bd9e";
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
