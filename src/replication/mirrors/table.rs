@@ -191,7 +191,7 @@ impl MirrorShard {
 
     /// A lap needs an end, or a stream of new mirrors would keep the hand from the old ones.
     fn begin_lap(&mut self) {
-        self.lap = 0..self.next_position + self.mirrors.len().max(SPARSE_LEN) as u64;
+        self.lap = 0..self.next_position + (self.mirrors.len() / 4).max(SPARSE_LEN) as u64;
     }
 }
 
