@@ -33,7 +33,7 @@ jobs:
 
       - name: Install Rust
         run: |
-          rustup toolchain install stable --profile minimal
+          rustup toolchain install stable --profile minimal --component llvm-tools
           rustup default stable
 
       - name: Check that the tag names this version
@@ -49,7 +49,7 @@ jobs:
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
 
       - name: Build the packages
-        run: bin/package
+        run: bin/package --train
 
       - name: Start two nodes
         run: .ci/first-command target/package/ringcached
@@ -68,6 +68,7 @@ jobs:
             target/package/*.tar.gz
             target/package/*.deb
             target/package/*.cdx.json
+            target/package/*.profdata
             target/package/image-*.tar
           if-no-files-found: error
 
