@@ -159,8 +159,7 @@ impl<'a> RequestBatch<'a> {
             Primary::Other(primary) if request.reads() && !request.wanted.footprint => {
                 self.read_from_copy(request, placed, format, primary, out);
             }
-            Primary::Other(primary) if matches!(&request.op, Op::Store(write) if write.is_unconditional()) =>
-            {
+            Primary::Other(primary) if is_plain_set(&request.op) => {
                 self.defer(request, placed, format, shared, out);
                 self.keep_mirror(request.key, placed, primary);
             }
@@ -360,6 +359,10 @@ impl<'a> RequestBatch<'a> {
             Box::new(PendingWork { requests, gaps: Gaps::default(), flush: None })
         })
     }
+}
+
+fn is_plain_set(op: &Op<'_>) -> bool {
+    matches!(op, Op::Store(write) if write.is_unconditional())
 }
 
 /// Adds the value of an item to the replies. A large one is not copied.

@@ -27,12 +27,6 @@ struct Reader {
 }
 
 impl Readers {
-    /// Whether a node has a read lease from this one.
-    #[must_use]
-    pub fn contains(&self, node: NodeId) -> bool {
-        self.nodes.load().contains_key(&node)
-    }
-
     /// Whether any holder of a read lease matches.
     pub fn any(&self, matches: impl Fn(NodeId) -> bool) -> bool {
         self.nodes.load().keys().any(|&node| matches(node))
