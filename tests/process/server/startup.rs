@@ -83,12 +83,13 @@ fn explicit_port_that_is_taken_is_an_error() {
 
 #[test]
 fn default_port_moves_on_when_taken() {
-    // Whether or not another process has the default port, the second node cannot get it.
+    // Another test may hold the default port for a while, so either node may get it, but not both.
     let one = Node::builder().default_port().start();
     let two = Node::builder().default_port().start();
     assert_ne!(one.address(), two.address());
-    two.connect().ask("get k\r\n", "END\r\n");
-    assert!(two.stop().contains("(port 11211 is taken)"));
+    let moved = if two.address().port() == 11211 { one } else { two };
+    moved.connect().ask("get k\r\n", "END\r\n");
+    assert!(moved.stop().contains("(port 11211 is taken)"));
 }
 
 #[test]
