@@ -93,8 +93,8 @@ impl Datagrams {
         }
     }
 
-    fn write(&self, send: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let sent = self.socket.try_io(Interest::WRITABLE, send);
+    fn write(&self, attempt: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let sent = self.socket.try_io(Interest::WRITABLE, attempt);
         if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.is_full.store(true, Ordering::Relaxed);
         }

@@ -729,6 +729,36 @@ impl World {
         self.process_effects(to);
     }
 
+    fn receive_frames(&mut self, to: usize, from: usize, number: u64, bytes: Vec<u8>) {
+        let now = self.now_at(to);
+        if self.is_link_cut(from, to) || self.stalls.contains(&(from, to)) {
+            return self.held.push(Delivery::Frames { to, from, number, bytes });
+        }
+        if self.nodes[to].leaving == Some(Leaving::Announcing) {
+            return;
+        }
+        let Some(up) = &mut self.nodes[to].up else { return };
+        let Some(link_end) = up.links.get_mut(&from) else { return };
+        if link_end.number != number {
+            return;
+        }
+        link_end.frames.push(&bytes);
+        while let Some(frame) = link_end.frames.next_frame().unwrap() {
+            let frame = lose_invalidation(frame, &mut self.invalidations_until_loss);
+            assert!(
+                up.controller.handle_frame(&link_end.link, &frame, now).unwrap(),
+                "the frame is not a message"
+            );
+            while let Some(transmit) = up.controller.poll_transmit() {
+                transmit.send(&up.parts.peers);
+            }
+        }
+        if self.round_ms.is_none() {
+            up.controller.finish_events().unwrap();
+        }
+        self.process_effects(to);
+    }
+
     fn deliver(&mut self, delivery: Delivery) {
         let number = delivery.receiver();
         let now = self.now_at(number);
@@ -742,32 +772,7 @@ impl World {
                 self.receive_packet(to, from, unix_ms, bytes);
             }
             Delivery::Frames { to, from, number, bytes } => {
-                if self.is_link_cut(from, to) || self.stalls.contains(&(from, to)) {
-                    return self.held.push(Delivery::Frames { to, from, number, bytes });
-                }
-                if self.nodes[to].leaving == Some(Leaving::Announcing) {
-                    return;
-                }
-                let Some(up) = &mut self.nodes[to].up else { return };
-                let Some(link_end) = up.links.get_mut(&from) else { return };
-                if link_end.number != number {
-                    return;
-                }
-                link_end.frames.push(&bytes);
-                while let Some(frame) = link_end.frames.next_frame().unwrap() {
-                    let frame = lose_invalidation(frame, &mut self.invalidations_until_loss);
-                    assert!(
-                        up.controller.handle_frame(&link_end.link, &frame, now).unwrap(),
-                        "the frame is not a message"
-                    );
-                    while let Some(transmit) = up.controller.poll_transmit() {
-                        transmit.send(&up.parts.peers);
-                    }
-                }
-                if self.round_ms.is_none() {
-                    up.controller.finish_events().unwrap();
-                }
-                self.process_effects(to);
+                self.receive_frames(to, from, number, bytes);
             }
             Delivery::Link { one, other, generations } => {
                 let (first, second) = generations;
