@@ -110,3 +110,13 @@ def replace_figures(page, script, figures):
 def spread(values, digits=2):
     """Formats the values as "median (minimum to maximum)"."""
     return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
+
+
+def add_out_argument(parser):
+    parser.add_argument(
+        "--out",
+        metavar="FILE",
+        type=Path,
+        default="compare.jsonl",
+        help="file to append each run to",
+    )

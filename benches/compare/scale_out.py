@@ -21,7 +21,6 @@ import itertools
 import statistics
 import time
 from functools import partial
-from pathlib import Path
 
 import line_chart
 import measure
@@ -171,13 +170,7 @@ def argument_parser(description, sizes):
         default=1,
         help="duration of a run (default: %(default)s)",
     )
-    parser.add_argument(
-        "--out",
-        metavar="FILE",
-        type=Path,
-        default="compare.jsonl",
-        help="file to append each run to",
-    )
+    measure.add_out_argument(parser)
     return parser
 
 

@@ -21,7 +21,6 @@ it includes replication and gossip, but not the clients. The results go to stdou
 """
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import NamedTuple
 
 import measure
@@ -69,13 +68,7 @@ def arguments():
         type=float,
         help="duration of a run (default: 4, or 1 in the overview)",
     )
-    parser.add_argument(
-        "--out",
-        metavar="FILE",
-        type=Path,
-        default="compare.jsonl",
-        help="file to append each run to",
-    )
+    measure.add_out_argument(parser)
     purpose = parser.add_mutually_exclusive_group()
     purpose.add_argument(
         "--quick", action="store_true", help="one short round; the numbers are not reliable"
