@@ -19,7 +19,6 @@ mod listener;
 mod metrics;
 mod rebalance;
 mod serve;
-mod spare;
 mod token;
 mod verdict;
 

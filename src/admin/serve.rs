@@ -9,7 +9,6 @@
 //! it.
 
 use super::caller::{AdminChannel, Caller};
-use super::spare::SpareDescriptor;
 use super::token::{CHALLENGE_HEADER, Challenge};
 use super::{CLOSE_TIMEOUT, DrainReport};
 use axum::http::header::CONNECTION;
@@ -20,7 +19,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use ringcached_connections::ACCEPT_PAUSE_MS;
+use ringcached_connections::{ACCEPT_PAUSE_MS, SpareDescriptor};
 use ringcached_credentials::{Tls, certificate_names};
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -93,9 +92,8 @@ async fn accept(
     until: impl Future<Output = ()>,
 ) {
     let mut until = pin!(until);
-    let spare = SpareDescriptor::default();
+    let spare = SpareDescriptor::reserve();
     loop {
-        spare.refill();
         let accepted = tokio::select! {
             biased;
             () = &mut until => return,
@@ -108,12 +106,10 @@ async fn accept(
         match accepted {
             Some((stream, from)) => {
                 let site = site.clone();
-                let spare = spare.clone();
                 connections.serve(|request_received| async move {
                     let served = connection(stream, from.ip(), site, request_received);
                     // An error concerns only this client, which has received a response or is gone.
                     let _ = timeout(Duration::from_millis(ADMIN_REQUEST_MS), served).await;
-                    spare.refill();
                 });
                 // Lets the new connection's task read a request that has already arrived, before
                 // more connections are accepted and could displace it.
@@ -130,9 +126,8 @@ async fn accept_with_spare(
     listener: &TcpListener,
     spare: &SpareDescriptor,
 ) -> Option<(TcpStream, SocketAddr)> {
-    spare.release();
-    let accepted = poll_fn(|context| Poll::Ready(listener.poll_accept(context))).await;
-    spare.refill();
+    let accepted =
+        poll_fn(|context| Poll::Ready(spare.lend(|| listener.poll_accept(context)))).await;
     if let Poll::Ready(accepted) = accepted { accepted.ok() } else { None }
 }
 

@@ -1,8 +1,10 @@
 //! Listeners for clients: TCP addresses and Unix socket paths.
 
 use super::record::ClientAddress;
+use super::spare::leaving_spare;
 use ringcached_credentials::Tls;
 use socket2::{Domain, SockAddr, SockRef, Type};
+use std::future::poll_fn;
 use std::net::{self, SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -134,13 +136,14 @@ impl AsyncListener {
     pub(super) async fn accept(&self) -> io::Result<(TcpStream, ClientAddress)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, peer) = listener.accept().await?;
+                let (stream, peer) =
+                    poll_fn(|cx| leaving_spare(|| listener.poll_accept(cx))).await?;
                 // Replies are written in one piece, so waiting for more data would only delay them.
                 stream.set_nodelay(true)?;
                 Ok((stream.into_std()?, peer.into()))
             }
             Self::Unix(listener, _) => {
-                let (stream, _) = listener.accept().await?;
+                let (stream, _) = poll_fn(|cx| leaving_spare(|| listener.poll_accept(cx))).await?;
                 // Reads and writes are the same calls for both kinds of sockets.
                 let stream = OwnedFd::from(stream.into_std()?);
                 Ok((stream.into(), ClientAddress::Unix))

@@ -40,7 +40,9 @@ fn a_node_recovers_from_running_out_of_descriptors() {
     wait_until("it runs out again", || served.count("stats", "listen_disabled_num") > pauses);
     served.ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
     assert!(served.count("stats", "curr_connections") < 9, "some clients are not accepted yet");
-    for _ in 0..3 {
+    // The node keeps trying to accept the other clients, which must never get the probes' descriptor.
+    let pauses = served.count("stats", "listen_disabled_num");
+    while served.count("stats", "listen_disabled_num") < pauses + 3 {
         assert_eq!(get(&node, "/livez").status, 200, "probes have a descriptor in reserve");
     }
 
