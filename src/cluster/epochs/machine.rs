@@ -136,11 +136,20 @@ impl Epochs {
         }
     }
 
-    /// What has to be saved with the items, hidden ones included.
+    /// What has to be saved with the items, hidden ones included. It closes this node's epoch and those
+    /// that it is the keeper of, so the node must not take any more keys for their journals.
     #[must_use]
     pub fn save(&self) -> EpochReport {
         let mut closed = self.clone();
         closed.close();
+        for epoch in self.log.last_of_each().filter(|epoch| epoch.terms.keeper == Some(self.me)) {
+            // A closed record counts as applied, and it is too late to drop any items.
+            let casts_doubt = epoch.was_missed_by(&self.runs)
+                || self.bridged.get(&epoch.id).is_some_and(|bridge| bridge.is_confirmed);
+            if !casts_doubt {
+                closed.abandon(epoch.id.writer);
+            }
+        }
         let mut saved = closed.draft();
         saved.standing.sleeper_peers = Some(closed.peers);
         saved.progress = closed.log.progress().collect();
@@ -753,6 +762,11 @@ impl Epochs {
             horizon: self.log.horizon(),
             ..EpochReport::default()
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn position(&self, writer: RunId) -> u64 {
+        self.log.position(writer)
     }
 
     fn stir(&mut self) {

@@ -27,6 +27,12 @@ fn the_keeper_stands_in_for_a_writer_that_has_died() {
 }
 
 #[test]
+fn a_warm_file_has_the_journals_that_its_node_was_keeping() {
+    let restarts = [(1, Write(0)), (2, Stop), (1, Crash), (1, Start), (2, Start), (0, Heal)];
+    assert_eq!(hits_after(&[&[(0, Isolate(0))], &restarts]), [1, 2, 3]);
+}
+
+#[test]
 fn items_are_hidden_until_a_node_that_knows_is_back() {
     let alone: [&[_]; 2] = [&[(0, Stall)], &[(1, Write(0)), (1, Stall), (2, Stall), (0, Start)]];
     assert_eq!(hits_after(&alone), NOTHING);

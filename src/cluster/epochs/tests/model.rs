@@ -419,8 +419,7 @@ impl Model {
                 && epoch.terms.present.contains(&self.nodes[node].run)
         };
         // The writer's leases end before another node ends its epoch.
-        let has_ended_it =
-            |node: &Node| node.epochs.save().position(epoch.id.writer) > epoch.position();
+        let has_ended_it = |node: &Node| node.epochs.position(epoch.id.writer) > epoch.position();
         let has_leases =
             !self.nodes.iter().filter(|node| node.run != epoch.id.writer).any(has_ended_it);
         if !present.iter().all(answers) || !has_leases {
