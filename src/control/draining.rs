@@ -1,6 +1,8 @@
 //! The handover before a node stops or leaves for good: other threads request it here, and the
 //! controller reports the result.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -40,7 +42,7 @@ pub enum DrainOutcome {
     HandedOver,
     /// Other nodes have copies of all items. This node keeps its slots.
     Covered,
-    /// There is no other node that could take over.
+    /// There is no other node that could take over, or only a minority, which is less safe than the warm file.
     Alone,
     /// There is no other node, and this one has no items.
     Empty,
@@ -50,18 +52,21 @@ pub enum DrainOutcome {
 
 /// Requests a handover from any thread, and waits for its result.
 #[derive(Clone, Debug)]
-pub struct DrainHandle(watch::Sender<DrainState>);
+pub struct DrainHandle {
+    state: watch::Sender<DrainState>,
+    keeps_memory: Arc<AtomicBool>,
+}
 
 impl Default for DrainHandle {
     fn default() -> Self {
-        Self(watch::Sender::new(DrainState::NotRequested))
+        Self { state: watch::Sender::new(DrainState::NotRequested), keeps_memory: Arc::default() }
     }
 }
 
 impl DrainHandle {
     /// Requests a handover, and returns at once.
     pub fn begin(&self, scope: HandOverScope) {
-        self.0.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             let next = match *state {
                 DrainState::NotRequested => DrainState::Requested(scope),
                 DrainState::Requested(before) if before < scope => DrainState::Requested(scope),
@@ -71,6 +76,15 @@ impl DrainHandle {
             *state = next;
             true
         });
+    }
+
+    /// Records that the node is going to write a warm file. Call it before [`DrainHandle::begin`].
+    pub fn set_keeps_memory(&self) {
+        self.keeps_memory.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn keeps_memory(&self) -> bool {
+        self.keeps_memory.load(Ordering::Relaxed)
     }
 
     /// Records that this is the only node. A handover then ends at once with [`DrainOutcome::Alone`].
@@ -85,7 +99,7 @@ impl DrainHandle {
 
     /// Waits until the handover has ended, at most for `limit`.
     pub async fn wait_for_outcome(&self, limit: Duration) -> Option<DrainOutcome> {
-        let mut state = self.0.subscribe();
+        let mut state = self.state.subscribe();
         let done = state.wait_for(|state| matches!(state, DrainState::Done(_)));
         match *timeout(limit, done).await.ok()?.ok()? {
             DrainState::Done(outcome) => Some(outcome),
@@ -96,13 +110,13 @@ impl DrainHandle {
     /// Waits until a handover is requested.
     pub async fn wait_for_request(&self) {
         // This handle is a sender itself, so the channel never closes.
-        let _ = self.0.subscribe().wait_for(|state| state.is_requested()).await;
+        let _ = self.state.subscribe().wait_for(|state| state.is_requested()).await;
     }
 
     /// The result of the handover, if it has ended.
     #[must_use]
     pub fn outcome(&self) -> Option<DrainOutcome> {
-        match *self.0.borrow() {
+        match *self.state.borrow() {
             DrainState::Done(outcome) => Some(outcome),
             DrainState::NotRequested | DrainState::Alone | DrainState::Requested(_) => None,
         }
@@ -116,13 +130,13 @@ impl DrainHandle {
     /// Whether a handover was requested.
     #[must_use]
     pub fn is_requested(&self) -> bool {
-        self.0.borrow().is_requested()
+        self.state.borrow().is_requested()
     }
 
     /// The scope of the requested handover; `None` once it has ended.
     #[must_use]
     pub fn requested_scope(&self) -> Option<HandOverScope> {
-        match *self.0.borrow() {
+        match *self.state.borrow() {
             DrainState::Requested(scope) => Some(scope),
             DrainState::NotRequested | DrainState::Alone | DrainState::Done(_) => None,
         }
@@ -130,7 +144,7 @@ impl DrainHandle {
 
     /// Sets the outcome of a requested handover, unless it has one already.
     pub(crate) fn end(&self, outcome: DrainOutcome) {
-        self.0.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             let ends = matches!(state, DrainState::Requested(_));
             if ends {
                 *state = DrainState::Done(outcome);
@@ -140,7 +154,7 @@ impl DrainHandle {
     }
 
     fn swap(&self, from: DrainState, to: DrainState) {
-        self.0.send_if_modified(|state| {
+        self.state.send_if_modified(|state| {
             let is_match = *state == from;
             if is_match {
                 *state = to;

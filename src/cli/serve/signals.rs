@@ -141,6 +141,9 @@ impl Signals {
                     manager.stopping();
                 }
                 if let Some((departure, hand_over)) = departure.zip(handing_over.take()) {
+                    if keeps_memory {
+                        hand_over.draining.set_keeps_memory();
+                    }
                     hand_over.draining.begin(departure);
                     // A single node has no other to hand over to, and stops like any other server.
                     if hand_over.draining.outcome() != Some(DrainOutcome::Alone) {

@@ -14,7 +14,7 @@ use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::knowledge::membership::Membership;
 use crate::reconciler::Reconciler;
-use ringcached_cluster::{NodeInfo, NodeState, RingPhase};
+use ringcached_cluster::{Liveness, NodeInfo, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::SharedView;
 use ringcached_ring::{NodeId, RingError};
@@ -39,6 +39,8 @@ pub(crate) struct Leaver {
     clock: Arc<Clock>,
     /// When this node was asked to stop or to leave.
     since: Option<Timestamp>,
+    /// Whether it was only asked to stop, and drains so that its items aren't lost.
+    drains_to_stop: bool,
 }
 
 impl Leaver {
@@ -56,6 +58,7 @@ impl Leaver {
             view: view.clone(),
             clock: Arc::clone(clock),
             since: None,
+            drains_to_stop: false,
         }
     }
 
@@ -71,6 +74,9 @@ impl Leaver {
         let Some(scope) = self.drain.requested_scope() else { return Ok(()) };
         self.since.get_or_insert(self.clock.now());
         let outcome = match scope {
+            HandOverScope::Drain if self.prefers_warm_file(reconciler.known()) => {
+                Some(self.outcome_alone())
+            }
             HandOverScope::Drain => self.drain_outcome(follower, coordinator, reconciler),
             HandOverScope::Stop => self.stop_outcome(reconciler.known()),
         };
@@ -97,6 +103,16 @@ impl Leaver {
         }
     }
 
+    /// Whether a stopping node should keep its items after all. A minority goes back to the majority's
+    /// ring when a partition heals, and drops the slots that it has been handed meanwhile.
+    fn prefers_warm_file(&self, known: &Knowledge) -> bool {
+        self.drains_to_stop
+            && self.drain.keeps_memory()
+            && known.owns(known.me())
+            && known.rings().is_some_and(|rings| !rings.phase.moves_primaries())
+            && !known.has_majority(|member| member.liveness == Liveness::Alive)
+    }
+
     fn drain_outcome(
         &self,
         follower: &RingFollower,
@@ -121,7 +137,7 @@ impl Leaver {
 
     /// The outcome of a requested stop, once the node may end. It drains instead if some of its slots
     /// have no other owner that could keep their data.
-    fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
+    fn stop_outcome(&mut self, known: &Knowledge) -> Option<DrainOutcome> {
         let membership = known.membership();
         let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
         // A node that served and joins again may have data that others lack.
@@ -155,6 +171,7 @@ impl Leaver {
         if is_alone {
             return Some(DrainOutcome::Alone);
         }
+        self.drains_to_stop = true;
         self.drain.begin(HandOverScope::Drain);
         None
     }

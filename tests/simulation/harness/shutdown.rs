@@ -35,6 +35,14 @@ impl World {
         self.depart(number, HandOverScope::Stop);
     }
 
+    /// Tells a node to stop that knows that it has a warm file.
+    pub(crate) fn stop_warm(&mut self, number: usize) {
+        if let Some(up) = &self.nodes[number].up {
+            up.controller.draining().set_keeps_memory();
+        }
+        self.stop(number);
+    }
+
     /// Whether a client may use this node.
     pub(crate) fn accepts_clients(&self, number: usize) -> bool {
         let leaving = self.nodes[number].leaving;

@@ -1,7 +1,7 @@
 //! Stopped nodes keep their slots. They hand over only what no other live node has.
 
 use crate::harness::client::Client;
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up;
 
@@ -106,6 +106,19 @@ fn stopping_two_nodes_at_once_loses_nothing() {
         world.stop(2);
         wait_for_exit(&mut world, &[1, 2]);
         check_keys(&mut world, 0, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_with_a_warm_file_hands_over_only_to_a_majority() {
+    for (side, keeps_slots) in [(2, true), (3, false)] {
+        let mut world = filled_cluster(1, &Plan { nodes: 5, ..Plan::DEFAULT });
+        world.partition(|node| node >= side);
+        advance(&mut world, 8000);
+        world.stop_warm(1);
+        wait_for_exit(&mut world, &[1]);
+        assert_eq!(owns(&world, 1), keeps_slots, "on a side of {side}");
     }
 }
 

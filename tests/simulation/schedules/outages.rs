@@ -87,3 +87,31 @@ fn a_former_owner_that_is_cut_off_loses_only_its_fallback_writes() {
     ];
     assert_eq!(play(&Schedule { events, ..Schedule::random(424) }), [].into());
 }
+
+/// Node 0 has the only copies of some items, and is cut off with node 1 while it stops.
+fn warm_restart_in_a_minority() -> Vec<Event> {
+    vec![
+        Event { at_ms: 500, for_ms: 10_675, what: What::Outage(4, Outage::ColdRestart) },
+        Event { at_ms: 9322, for_ms: 9076, what: What::Outage(0, Outage::WarmRestart) },
+        Event { at_ms: 10_175, for_ms: 5363, what: What::Isolate(vec![0, 1]) },
+    ]
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_warm_restart_in_a_minority_loses_nothing() {
+    let events = warm_restart_in_a_minority();
+    assert_eq!(play(&Schedule { events, ..Schedule::random(750) }), [].into());
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_warm_and_a_cold_restart_as_a_partition_begins_spare_the_majority() {
+    let mut events = warm_restart_in_a_minority();
+    events.push(Event {
+        at_ms: 12_711,
+        for_ms: 15_978,
+        what: What::Outage(1, Outage::ColdRestart),
+    });
+    assert_eq!(play(&Schedule { events, ..Schedule::random(750) }), [].into());
+}

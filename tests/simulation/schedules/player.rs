@@ -180,7 +180,8 @@ impl<'a> Player<'a> {
         match outage {
             Outage::Stall => self.world.stall(node, event.for_ms),
             Outage::Crash | Outage::Death => self.kill(node),
-            Outage::ColdRestart | Outage::WarmRestart => self.world.stop(node),
+            Outage::ColdRestart => self.world.stop(node),
+            Outage::WarmRestart => self.world.stop_warm(node),
             Outage::Drain => self.world.drain(node),
         }
         if outage != Outage::Death {
