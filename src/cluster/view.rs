@@ -139,7 +139,7 @@ impl ClusterView {
     /// has data.
     #[must_use]
     pub fn with_fallback(mut self, me: &NodeInfo, members: &Members) -> Self {
-        let copies = self.read.owners(KeyHash(0)).len();
+        let copies = self.copies_per_key();
         if let Some(fallback) = FallbackOwners::choose(&self.roster, copies, me, members) {
             self.fallback = fallback;
         }
@@ -170,6 +170,12 @@ impl ClusterView {
     #[must_use]
     pub fn read_table(&self) -> &Table {
         &self.read
+    }
+
+    /// How many copies of each key the ring that is read asks for.
+    #[must_use]
+    pub fn copies_per_key(&self) -> usize {
+        self.read.owners(KeyHash(0)).len()
     }
 
     /// Whether this is the only node. A node that joins is not, even before it has met the others.

@@ -194,7 +194,7 @@ impl Router {
 
     /// How many copies of each key the ring asks for.
     pub fn copies_per_key(&self) -> usize {
-        self.view(|view| view.read_table().owners(KeyHash(0)).len())
+        self.view(ClusterView::copies_per_key)
     }
 
     /// Whether a primary sends some writes to more than one node. During a ring change, the future

@@ -5,7 +5,7 @@ use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::NodeState;
 use ringcached_remotes::{ClusterFacts, OutboxEvent, RemoteTarget, Remotes, StaleReason};
 use ringcached_replication::{Authority, ClusterClock, Flushes, SharedView};
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::{Message, OutboxReport};
 use std::sync::Arc;
@@ -82,13 +82,7 @@ impl OutboxReporter {
             && self.authority.is_up_to_date(&view, self.clock.now())
             && !self.authority.leases().is_in_minority();
         let is_first = executing.iter().all(|&node| self.me < node);
-        ClusterFacts {
-            owners,
-            executing,
-            copies: view.read_table().owners(KeyHash(0)).len(),
-            is_in_touch,
-            is_first,
-        }
+        ClusterFacts { owners, executing, copies: view.copies_per_key(), is_in_touch, is_first }
     }
 
     /// Drops the keys that a region may have invalidated, on all nodes. Those that miss the call learn of
