@@ -149,9 +149,6 @@ impl MirrorFetch {
         access: super::CopyAccess,
     ) -> Self {
         let now = access.now;
-        if let Some(lease) = held.as_ref().and_then(|held| held.lease.as_ref()) {
-            lease.begin_renewal(now);
-        }
         let credit = held.as_ref().map_or(MirrorCredit::FIRST, |held| {
             let credit = held.credit.after_reads(held.reads.load(Ordering::Relaxed));
             if now < held.term_end && held.stamp != stamp { credit.after_change() } else { credit }
@@ -160,9 +157,21 @@ impl MirrorFetch {
         Self { held, is_disproved: Cell::new(false), stamp, began: now, credit, wants_term }
     }
 
+    /// Tells the held mirror's lease that a renewal is on its way. Call it only for a fetch that is
+    /// going to be sent, because no other read renews the lease early after that.
+    pub(super) fn begin_renewal(&self) {
+        if let Some(lease) = self.held.as_ref().and_then(|held| held.lease.as_ref()) {
+            lease.begin_renewal(self.began);
+        }
+    }
+
     /// Turns it into that of a write, if the mirror is worth keeping.
     pub(super) fn for_write(self) -> Option<Self> {
-        self.wants_term.then(|| Self { held: None, credit: self.credit.after_own_write(), ..self })
+        if !self.wants_term {
+            return None;
+        }
+        self.begin_renewal();
+        Some(Self { held: None, credit: self.credit.after_own_write(), ..self })
     }
 
     pub(super) fn stamp(&self) -> ChangeStamp {

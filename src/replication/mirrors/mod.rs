@@ -234,7 +234,9 @@ impl MirrorTables {
         } else if !self.sightings.is_repeated(key.hash) {
             return None;
         }
-        Some(self.fetch(held, key.hash, access))
+        let fetch = self.fetch(held, key.hash, access);
+        fetch.begin_renewal();
+        Some(fetch)
     }
 
     fn fetch(&self, held: Option<Arc<Mirror>>, hash: KeyHash, access: CopyAccess) -> MirrorFetch {

@@ -284,6 +284,19 @@ fn a_write_keeps_its_mirror_unless_it_overlaps_with_another() {
 }
 
 #[test]
+fn a_write_that_keeps_no_mirror_leaves_the_renewal_to_the_next_read() {
+    let scene = Scene::new();
+    let mut item = Scene::item(Value::Small(b"v"));
+    item.terms.lease.duration_ms = 100;
+    scene.mirrors.keep(key("k"), &scene.begin_fetch(key("k")), &item, &scene.store);
+    let due = CopyAccess { now: NOW.after_ms(80), ..ACCESS };
+    let write = scene.mirrors.begin_write(key("k"), || CopyAccess { has_read_lease: false, ..due });
+    assert!(write.is_none());
+    assert!(!scene.is_current(key("k"), due), "this read renews the lease");
+    assert!(scene.is_current(key("k"), due), "the others use the rest of it");
+}
+
+#[test]
 fn a_key_gets_no_term_while_an_abandoned_write_may_still_be_executed() {
     let scene = Scene::new();
     scene.mirror(key("k"), Value::Small(b"v"));
