@@ -318,7 +318,9 @@ impl RingState {
         version(self) == version(other) && self.is_same_change(other)
     }
 
-    pub(super) fn is_same_change(&self, other: &Self) -> bool {
+    /// Whether both move the same slots between the same processes, in whatever phase or attempt.
+    #[must_use]
+    pub fn is_same_change(&self, other: &Self) -> bool {
         self.old == other.old
             && self.new == other.new
             && self.old_settings == other.old_settings

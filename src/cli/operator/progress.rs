@@ -82,8 +82,9 @@ impl Share {
         }
         let all: f64 = self.transfers.values().map(|(slots, _)| slots).sum();
         let done: f64 = self.transfers.values().map(|(slots, done)| slots * done).sum();
-        let percent = if all > 0.0 { (100.0 * done / all) as u64 } else { 0 };
-        self.percent = self.percent.max(percent);
+        let percent = if all > 0.0 { (100.0 * done / all).round() as u64 } else { 0 };
+        // The last percent is the hand-over, which may have to be repeated.
+        self.percent = self.percent.max(percent.min(99));
         self.percent
     }
 }
@@ -119,8 +120,10 @@ mod tests {
         // One transfer starts late.
         assert_eq!(of(2, &[("c", 100, 0.4), ("d", 200, 0.0)]), 60);
         assert_eq!(of(2, &[("d", 200, 0.9)]), 95);
-        assert_eq!(of(3, &[]), 100);
-        assert_eq!(of(4, &[("b", 10, 0.25)]), 25);
+        assert_eq!(of(3, &[]), 99);
+        // The hand-over has failed, so the fill is repeated.
+        assert_eq!(of(5, &[("b", 7, 0.99)]), 99);
+        assert_eq!(of(10, &[("b", 10, 0.25)]), 25);
     }
 
     #[test]
@@ -129,7 +132,7 @@ mod tests {
         assert_eq!(share.of(&ring(1, &[("b", 100, 0.5)]), &[]), 50);
         let silent = SilentMember { node: "a".to_owned(), why: "it is down".to_owned() };
         assert_eq!(share.of(&ring(1, &[]), &[silent]), 50);
-        assert_eq!(share.of(&ring(1, &[]), &[]), 100);
+        assert_eq!(share.of(&ring(1, &[]), &[]), 99);
     }
 
     #[test]

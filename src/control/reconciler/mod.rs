@@ -513,6 +513,7 @@ impl Reconciler {
         if (settings.copies, settings.strict_quorum) != (before.copies, before.strict_quorum) {
             out.push(ControlEffect::LogSettings(settings));
         }
+        self.count_repeats(applied.rings());
         self.known.set_rings(applied);
         self.status.set_overdue_nodes(Vec::new());
         let is_owner = self.known.owns(self.known.me());
@@ -520,6 +521,21 @@ impl Reconciler {
         self.publish(out)?;
 
         Ok(())
+    }
+
+    /// Tells the transfers whether the next phase begins a ring change, repeats it or ends it.
+    fn count_repeats(&self, next: &RingState) {
+        let transfers = &self.repairs.transfers;
+        let before = self.known.rings().filter(|rings| rings.is_same_change(next));
+        match (before.map(|rings| rings.phase), next.phase) {
+            (_, RingPhase::Settled) => transfers.end_ring_change(),
+            (None, _) => transfers.begin_ring_change(),
+            // A hand-over may fail before this node has heard of it.
+            (Some(RingPhase::Fill | RingPhase::HandOver), RingPhase::Write) => {
+                transfers.repeat_ring_change();
+            }
+            _ => {}
+        }
     }
 
     /// Starts the transfers and the purge of the phase that was just applied, and returns the nodes

@@ -72,7 +72,8 @@ struct HandOverProgress {
 enum WorkMeasure {
     /// The bytes that a transfer has sent.
     Sent(TransferId),
-    /// The millionths of the memory that a transfer has scanned, which it may do without sending.
+    /// How far a transfer has scanned, which it may do without sending. It counts trillionths, because
+    /// a repeated `fill` advances only within the last percent.
     Scanned(TransferId),
     /// The purge steps of the node with this ID and generation.
     Purged(String, u64),
@@ -104,7 +105,7 @@ impl HandOverProgress {
                     slots: transfer.slots,
                 };
                 reach(WorkMeasure::Sent(id.clone()), transfer.bytes);
-                reach(WorkMeasure::Scanned(id), (transfer.share_done * 1e6) as u64);
+                reach(WorkMeasure::Scanned(id), (transfer.share_done * 1e12) as u64);
             }
         }
         for member in &report.members {

@@ -28,7 +28,33 @@ struct TransferState {
     /// The periodic check, until the transfer thread takes it.
     check: BTreeMap<NodeId, SyncScope>,
     check_state: CheckState,
-    running: BTreeMap<NodeId, TransferProgress>,
+    running: BTreeMap<NodeId, RunningTransfer>,
+    /// How often the present ring change has repeated its `fill`. None while the ring is settled.
+    repeats: Option<u32>,
+}
+
+#[derive(Debug)]
+struct RunningTransfer {
+    progress: TransferProgress,
+    /// The ring change's repeats when the transfer began.
+    repeats: Option<u32>,
+}
+
+/// The part of a ring change's progress that is set aside for repeats of its `fill`. They have little
+/// to send, because the data has moved already.
+const REPEATS_SHARE: f64 = 0.01;
+
+impl RunningTransfer {
+    /// The progress for operators, in which each `fill` goes on where the last one has ended. It has
+    /// to keep growing, because a drain gives up if it stands still.
+    fn shown(&self) -> TransferProgress {
+        let Some(repeats) = self.repeats else { return self.progress };
+        let done_after =
+            |fills: u32| if fills == 0 { 0.0 } else { 1.0 - REPEATS_SHARE / f64::from(fills) };
+        let start = done_after(repeats);
+        let share_done = start + (done_after(repeats + 1) - start) * self.progress.share_done;
+        TransferProgress { share_done, ..self.progress }
+    }
 }
 
 /// What has become of the last periodic check.
@@ -50,7 +76,7 @@ pub struct TransferProgress {
     pub to: NodeId,
     /// The number of slots whose items are transferred.
     pub slots: u32,
-    /// The part of this node's memory that was scanned so far, from 0 to 1.
+    /// The finished part, from 0 to 1.
     pub share_done: f64,
     /// Items sent so far.
     pub items: u64,
@@ -148,7 +174,7 @@ impl Transfers {
     /// The progress of each running transfer.
     #[must_use]
     pub fn progress(&self) -> Vec<TransferProgress> {
-        self.state.locked().running.values().copied().collect()
+        self.state.locked().running.values().map(RunningTransfer::shown).collect()
     }
 
     /// The current rate limit, if a transfer is running and a limit applies.
@@ -163,7 +189,26 @@ impl Transfers {
 
     /// Lists these transfers as running.
     pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
-        self.state.locked().running.extend(running.map(|progress| (progress.to, progress)));
+        let mut state = self.state.locked();
+        let repeats = state.repeats;
+        state
+            .running
+            .extend(running.map(|progress| (progress.to, RunningTransfer { progress, repeats })));
+    }
+
+    /// Has the transfers that begin from now on count as the first `fill` of a ring change.
+    pub fn begin_ring_change(&self) {
+        self.state.locked().repeats = Some(0);
+    }
+
+    /// Has their progress go on from the end of the last `fill`, whose hand-over has failed.
+    pub fn repeat_ring_change(&self) {
+        *self.state.locked().repeats.get_or_insert(0) += 1;
+    }
+
+    /// Has each new transfer count for itself again.
+    pub fn end_ring_change(&self) {
+        self.state.locked().repeats = None;
     }
 
     /// Updates the progress of these transfers after a part of the memory was scanned.
@@ -175,7 +220,7 @@ impl Transfers {
     ) {
         let mut state = self.state.locked();
         for node in nodes {
-            if let Some(progress) = state.running.get_mut(&node) {
+            if let Some(RunningTransfer { progress, .. }) = state.running.get_mut(&node) {
                 progress.update_progress(share_done, elapsed);
             }
         }
@@ -188,7 +233,8 @@ impl Transfers {
             let (items, bytes) = call.size();
             self.items.fetch_add(items as u64, Ordering::Relaxed);
             self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            if let Some(progress) = state.running.get_mut(&call.receiver()) {
+            if let Some(RunningTransfer { progress, .. }) = state.running.get_mut(&call.receiver())
+            {
                 progress.items += items as u64;
                 progress.bytes += bytes as u64;
             }
@@ -252,5 +298,28 @@ mod tests {
             (progress.share_done * 100.0) as u64
         });
         assert_eq!(percentages, [50, 50, 75]);
+    }
+
+    #[test]
+    fn a_repeated_fill_goes_on_where_the_last_one_ended() {
+        let transfers = Transfers::default();
+        let to = NodeId(2);
+        let run = || {
+            transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
+            [0.0, 0.5, 1.0].map(|scanned| {
+                transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
+                (transfers.progress()[0].share_done * 1e4).round() as u64
+            })
+        };
+        transfers.begin_ring_change();
+        assert_eq!(run(), [0, 4950, 9900]);
+        transfers.repeat_ring_change();
+        assert_eq!(run(), [9900, 9925, 9950]);
+        transfers.repeat_ring_change();
+        assert_eq!(run(), [9950, 9958, 9967]);
+        transfers.begin_ring_change();
+        assert_eq!(run(), [0, 4950, 9900]);
+        transfers.end_ring_change();
+        assert_eq!(run(), [0, 5000, 10_000]);
     }
 }
