@@ -39,7 +39,7 @@ pub struct NodeReport {
     pub transfers_paused: bool,
     /// Grows while the node deletes items that it no longer owns, which a ring change waits for.
     pub purge_steps: u64,
-    /// Whether the node has lately sent items to other owners, or deleted some that it no longer owns.
+    /// Whether the node has lately synced items with other owners, or deleted some that it no longer owns.
     pub moves_keys: bool,
     /// Requests per second that the node executed, whichever node their clients are connected to.
     pub executed_per_s: f64,

@@ -39,7 +39,8 @@ pub(crate) fn sample_counters(statistics: &Statistics) {
 fn sample(statistics: &Statistics, store: StoreStats, at: Duration) -> CounterSample {
     let [clients, peers] = statistics.requests.totals();
     let (items_sent, _) = statistics.repairs.transfers.counts();
-    let rebalance_steps = items_sent + statistics.repairs.purges.steps();
+    let rebalance_steps =
+        items_sent + statistics.repairs.transfers.advances() + statistics.repairs.purges.steps();
     let latencies = CommandLatencies::all(&statistics.requests.latencies).collect();
     let namespaces = statistics.namespaces.totals_by_number(&statistics.store);
     let failures = FailureTotals::new(&clients, &statistics.connection_count(), at);

@@ -31,6 +31,9 @@ struct TransferState {
     running: BTreeMap<NodeId, RunningTransfer>,
     /// How often the present ring change has repeated its `fill`. None while the ring is settled.
     repeats: Option<u32>,
+    /// The greatest progress of any transfer to each node in the last ring change.
+    furthest: BTreeMap<NodeId, f64>,
+    advances: u64,
 }
 
 #[derive(Debug)]
@@ -198,7 +201,9 @@ impl Transfers {
 
     /// Has the transfers that begin from now on count as the first `fill` of a ring change.
     pub fn begin_ring_change(&self) {
-        self.state.locked().repeats = Some(0);
+        let mut state = self.state.locked();
+        state.repeats = Some(0);
+        state.furthest.clear();
     }
 
     /// Has their progress go on from the end of the last `fill`, whose hand-over has failed.
@@ -218,12 +223,24 @@ impl Transfers {
         share_done: f64,
         elapsed: Duration,
     ) {
-        let mut state = self.state.locked();
+        let state = &mut *self.state.locked();
         for node in nodes {
-            if let Some(RunningTransfer { progress, .. }) = state.running.get_mut(&node) {
-                progress.update_progress(share_done, elapsed);
+            let Some(transfer) = state.running.get_mut(&node) else { continue };
+            transfer.progress.update_progress(share_done, elapsed);
+            let reached = transfer.shown().share_done;
+            let furthest = state.furthest.get(&node).copied().unwrap_or_default();
+            if transfer.repeats.is_some() && reached > furthest {
+                state.furthest.insert(node, reached);
+                state.advances += 1;
             }
         }
+    }
+
+    /// How often a transfer of a ring change has come further, even without sending anything. One that
+    /// fails and starts again counts only once it gets further than before.
+    #[must_use]
+    pub fn advances(&self) -> u64 {
+        self.state.locked().advances
     }
 
     /// Counts messages that were sent. Only the transfer thread calls this.
@@ -298,6 +315,23 @@ mod tests {
             (progress.share_done * 100.0) as u64
         });
         assert_eq!(percentages, [50, 50, 75]);
+    }
+
+    #[test]
+    fn a_scan_advances_unless_it_only_makes_up_for_a_failed_one() {
+        let transfers = Transfers::default();
+        let to = NodeId(2);
+        let scan_until = |scanned: f64| {
+            transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
+            transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
+            transfers.advances()
+        };
+        transfers.begin_ring_change();
+        assert_eq!([0.0, 0.5, 0.25, 0.75].map(scan_until), [0, 1, 1, 2]);
+        transfers.repeat_ring_change();
+        assert_eq!(scan_until(0.25), 3);
+        transfers.begin_ring_change();
+        assert_eq!(scan_until(0.25), 4);
     }
 
     #[test]
