@@ -42,9 +42,12 @@ fn a_node_recovers_from_running_out_of_descriptors() {
     assert!(served.count("stats", "curr_connections") < 9, "some clients are not accepted yet");
     // The node keeps trying to accept the other clients, which must never get the probes' descriptor.
     let pauses = served.count("stats", "listen_disabled_num");
-    while served.count("stats", "listen_disabled_num") < pauses + 3 {
-        assert_eq!(get(&node, "/livez").status, 200, "probes have a descriptor in reserve");
-    }
+    wait_until("it has retried three times", || {
+        for _ in 0..100 {
+            assert_eq!(get(&node, "/livez").status, 200, "probes have a descriptor in reserve");
+        }
+        served.count("stats", "listen_disabled_num") >= pauses + 3
+    });
 
     // Each client that leaves makes room for the next.
     for mut client in clients.drain(..) {
