@@ -55,7 +55,8 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
     };
     let sum = |name| cluster.iter().map(|node| node.count("stats cluster", name)).sum::<usize>();
     wait_until("the value is mirrored", || {
-        read_everywhere();
+        // After a pause, the first read only renews the mirror lease.
+        (0..3).for_each(|_| read_everywhere());
         sum("reads_from_mirror") > 0 && sum("reads_from_replica") > 0
     });
     for _ in 0..500 {
@@ -65,7 +66,7 @@ fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
     let across: f64 = cluster.iter().map(|node| metrics::value(&scrape(node), sent).unwrap()).sum();
     assert!((300_000.0..0.02 * 1500.0 * 100_000.0).contains(&across), "{across} bytes");
     wait_until("the key is listed as mirrored", || {
-        read_everywhere();
+        (0..3).for_each(|_| read_everywhere());
         let report = get(&cluster[0], "/v1/cluster").body;
         let rates = [&report["hot_keys"][0], &report["traffic"]];
         rates.iter().all(|rate| rate["mirror_reads_per_s"].as_f64() > Some(0.0))
