@@ -9,6 +9,7 @@ use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
 use ringcached_wire::MirrorLease;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
@@ -17,6 +18,9 @@ use tokio::sync::Notify;
 pub struct Readers {
     nodes: Published<BTreeMap<NodeId, Arc<Reader>>>,
     write_held: Notify,
+    /// The highest number of a former reader's mirror lease. Its mirrors stay listed under that number, so
+    /// if its next lease began lower, ending that would not cover them.
+    first_mirror_lease: AtomicU32,
 }
 
 #[derive(Debug)]
@@ -36,7 +40,10 @@ impl Readers {
     pub fn add(&self, node: NodeId, mirror_lease_ms: u32) {
         let reader = || Reader {
             waiting: Some(Vec::new()).into(),
-            mirror_lease: GrantedMirrorLease::new(mirror_lease_ms),
+            mirror_lease: GrantedMirrorLease::new(
+                self.first_mirror_lease.load(Ordering::Relaxed),
+                mirror_lease_ms,
+            ),
         };
         self.nodes.update(|nodes| _ = nodes.entry(node).or_insert_with(|| Arc::new(reader())));
     }
@@ -59,8 +66,9 @@ impl Readers {
 
     /// Records that a node's lease is over, and ends the calls that have waited for that.
     pub fn remove(&self, node: NodeId) {
-        let reader = self.nodes.update(|nodes| nodes.remove(&node));
-        let calls = reader.and_then(|reader| reader.waiting.locked().take());
+        let Some(reader) = self.nodes.update(|nodes| nodes.remove(&node)) else { return };
+        self.first_mirror_lease.fetch_max(reader.mirror_lease.number(), Ordering::Relaxed);
+        let calls = reader.waiting.locked().take();
         calls.into_iter().flatten().for_each(HeldCall::end);
     }
 
@@ -120,5 +128,20 @@ mod tests {
         assert_eq!((ended(), readers.awaited()), ([false, false, true], vec![first, second]));
         readers.remove(first);
         assert_eq!((ended(), readers.awaited()), ([true, false, true], vec![second]));
+    }
+
+    #[test]
+    fn ending_a_mirror_lease_covers_the_mirrors_from_an_earlier_read_lease() {
+        let readers = Readers::default();
+        let node = NodeId(1);
+        let now = Timestamp::default().after_ms(1000);
+        readers.add(node, 100);
+        assert!(readers.try_end_mirror_lease(node, now));
+        let earlier = readers.renew_mirror_lease(node, now).unwrap().number;
+        readers.remove(node);
+        readers.add(node, 100);
+        assert!(readers.may_use_mirrors(node, earlier));
+        assert!(readers.try_end_mirror_lease(node, now));
+        assert!(!readers.may_use_mirrors(node, earlier));
     }
 }

@@ -22,8 +22,13 @@ pub(crate) struct GrantedMirrorLease {
 }
 
 impl GrantedMirrorLease {
-    pub(crate) fn new(duration_ms: u32) -> Self {
-        Self { state: AtomicU64::new(0), duration_ms }
+    pub(crate) fn new(number: u32, duration_ms: u32) -> Self {
+        Self { state: AtomicU64::new(u64::from(number) << TIME_BITS), duration_ms }
+    }
+
+    #[inline]
+    pub(crate) fn number(&self) -> u32 {
+        (self.state.load(Ordering::Acquire) >> TIME_BITS) as u32
     }
 
     pub(crate) fn renew(&self, now: Timestamp) -> MirrorLease {
@@ -38,7 +43,7 @@ impl GrantedMirrorLease {
     /// Whether the mirrors of the lease with this number will never answer again.
     #[inline]
     pub(crate) fn has_ended(&self, number: u32) -> bool {
-        u64::from(number) < self.state.load(Ordering::Acquire) >> TIME_BITS
+        number < self.number()
     }
 
     /// Ends the lease if it has lapsed, and returns whether it has.
@@ -124,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_lease_can_only_be_ended_once_its_holder_no_longer_relies_on_it() {
-        let granted = GrantedMirrorLease::new(100);
+        let granted = GrantedMirrorLease::new(0, 100);
         let lease = granted.renew(NOW.after_ms(50));
         let held = HeldMirrorLeases::default().renew(PRIMARY, lease, NOW.after_ms(50));
         granted.renew(NOW);
@@ -137,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_renewal_revives_a_lease_that_has_lapsed_but_not_one_that_has_ended() {
-        let granted = GrantedMirrorLease::new(100);
+        let granted = GrantedMirrorLease::new(0, 100);
         let leases = HeldMirrorLeases::default();
         let renew = |now| leases.renew(PRIMARY, granted.renew(now), now);
         let first = renew(NOW);
