@@ -433,10 +433,12 @@ impl Peer {
         self.lock_all().map(|state| state.calls.len()).sum()
     }
 
-    /// The number of calls in flight on the first link and on that for slot transfers.
+    /// The number of calls in flight on the first link and on that for slot transfers, which counts
+    /// as one while it is locked.
     pub fn calls_of_no_worker(&self) -> usize {
-        let links = [self.links.first(), self.links.last()].into_iter().flatten();
-        links.map(|link| lock(link).calls.len()).sum()
+        // As in a tick, don't wait for the transfer thread.
+        let bulk = self.links.last().and_then(try_lock).map_or(1, |state| state.calls.len());
+        self.lock_first().calls.len() + bulk
     }
 
     /// The calls of a link. `None` for a lane that only the other node has: it then runs more
