@@ -117,7 +117,7 @@ impl MirrorHolders {
         }
     }
 
-    /// Removes some of the holders whose term is over. Call it every few milliseconds.
+    /// Removes some of the holders whose term is over. Call it on every tick.
     pub(crate) fn sweep(&self, now: Timestamp) {
         let step = now.unix_ms() / (SWEEP_MS / SHARDS as u64);
         let last = self.swept_step.swap(step, Ordering::Relaxed);

@@ -67,7 +67,7 @@ impl ReadSharing {
             }
         }
         let mirrored_here = self.store.read_reports().take_reported_reads(&self.namespaces.table());
-        // A long tick takes five short ones.
+        // Leaves room for the many more reads of a long tick.
         ReadReports { by_owner, mirrored_here, are_many: reads.len() > RECENT_READS_MAX / 8 }
     }
 
