@@ -74,6 +74,28 @@ pub(super) struct HandingOver {
     pub(super) keeps_memory: bool,
 }
 
+impl HandingOver {
+    /// Returns none on a single node, which stops like any other server.
+    fn begin(self, scope: HandOverScope) -> Option<RunningHandOver> {
+        if self.keeps_memory {
+            self.draining.set_keeps_memory();
+        }
+        self.draining.begin(scope);
+        if self.draining.outcome() == Some(DrainOutcome::Alone) {
+            return None;
+        }
+        match scope {
+            HandOverScope::Stop => info!(
+                "shutting down: handing over data that no other node has. Signal again to skip this"
+            ),
+            HandOverScope::Drain => {
+                info!("draining: handing over all keys. Signal again to skip this");
+            }
+        }
+        Some(RunningHandOver::new(self.draining, self.node, self.timeout))
+    }
+}
+
 /// The signal handlers, active from creation. Early signals are kept until [`Signals::spawn_handler`] handles them.
 #[derive(Debug)]
 pub(super) struct Signals {
@@ -140,29 +162,11 @@ impl Signals {
                 if departure.is_some() {
                     manager.stopping();
                 }
-                if let Some((departure, hand_over)) = departure.zip(handing_over.take()) {
-                    if keeps_memory {
-                        hand_over.draining.set_keeps_memory();
-                    }
-                    hand_over.draining.begin(departure);
-                    // A single node has no other to hand over to, and stops like any other server.
-                    if hand_over.draining.outcome() != Some(DrainOutcome::Alone) {
-                        match departure {
-                            HandOverScope::Stop => info!(
-                                "shutting down: handing over data that no other node has. Signal \
-                                 again to skip this"
-                            ),
-                            HandOverScope::Drain => {
-                                info!("draining: handing over all keys. Signal again to skip this");
-                            }
-                        }
-                        leaving = Some(RunningHandOver::new(
-                            hand_over.draining,
-                            hand_over.node,
-                            hand_over.timeout,
-                        ));
-                        continue;
-                    }
+                if let Some((departure, hand_over)) = departure.zip(handing_over.take())
+                    && let Some(running) = hand_over.begin(departure)
+                {
+                    leaving = Some(running);
+                    continue;
                 }
                 if let Some(running) = leaving.take() {
                     running.give_up();
