@@ -641,11 +641,17 @@ impl Epochs {
     /// Whether the values that this node takes now have to enter its [`Origins`](super::Origins).
     #[must_use]
     pub fn is_bridge(&self) -> bool {
-        self.bridged.iter().any(|(id, bridge)| {
-            bridge.is_confirmed
-                || self.log.last_of(id.writer).is_some_and(|epoch| {
-                    self.contacts.values().any(|contact| contact.is_trusted_despite(epoch))
-                })
+        self.bridged_epochs().next().is_some()
+    }
+
+    /// The epochs that may end in a [`Doubt::Contest`], each with the time that it would name. Until then,
+    /// this node must not pass on the items of their contested slots, because the receiver would keep them.
+    pub fn bridged_epochs(&self) -> impl Iterator<Item = (&Epoch, Timestamp)> {
+        self.bridged.iter().filter_map(|(id, bridge)| {
+            let epoch = self.log.last_of(id.writer)?;
+            let counts = bridge.is_confirmed
+                || self.contacts.values().any(|contact| contact.is_trusted_despite(epoch));
+            counts.then_some((epoch, bridge.since))
         })
     }
 

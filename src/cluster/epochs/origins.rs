@@ -23,6 +23,13 @@ impl Origins {
         slots
     }
 
+    /// Whether a slot is among the [contested](Self::contested_slots) ones.
+    #[must_use]
+    pub fn is_contested(&self, slot: u32, writer: NodeId, since: Timestamp) -> bool {
+        let mut senders = self.0.range((slot, NodeId(0))..=(slot, NodeId(u64::MAX)));
+        senders.any(|(&(_, sender), &at)| sender != writer && at >= since)
+    }
+
     /// Forgets the values from before some time.
     pub fn forget_before(&mut self, time: Timestamp) {
         self.0.retain(|_, at| *at >= time);

@@ -259,6 +259,7 @@ impl EpochRecorder {
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
         let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
+        trust.set_bridged_epochs(&self.epochs);
 
         if has_dropped || !turned_away.is_empty() {
             self.refills += 1;

@@ -1,14 +1,14 @@
 //! Which nodes may still have values that this one knows to be overwritten. The control thread decides
 //! that by the epochs, and all threads act on it.
 
-use ringcached_cluster::epochs::Origins;
+use ringcached_cluster::epochs::{EpochId, Epochs, Origins};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Whose values this node takes.
@@ -24,6 +24,16 @@ pub struct Trust {
     is_bridge: AtomicBool,
     /// By slot, because a bridge records the origin of every value.
     origins: [Mutex<Origins>; ORIGIN_SHARDS],
+    bridged: Published<Vec<BridgedEpoch>>,
+}
+
+/// One of the [`Epochs::bridged_epochs`].
+#[derive(Clone, Debug)]
+struct BridgedEpoch {
+    id: EpochId,
+    since: Timestamp,
+    /// In ascending order.
+    journaled_slots: Vec<u32>,
 }
 
 /// Enough for workers to meet rarely, and few enough to search quickly.
@@ -83,6 +93,37 @@ impl Trust {
             .collect();
         slots.sort_unstable();
         slots
+    }
+
+    /// Returns a test for the slots whose items must stay on this node, because it may yet have to drop
+    /// them. Call this before an item is read, and the test afterwards.
+    pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
+        let bridged = Arc::clone(&self.bridged.load());
+        move |slot| {
+            bridged.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
+                let origins = &self.origins[slot as usize % ORIGIN_SHARDS];
+                journaled_slots.binary_search(&slot).is_ok()
+                    && origins.locked().is_contested(
+                        slot,
+                        id.writer.node,
+                        start_of_writes_at(*since),
+                    )
+            })
+        }
+    }
+
+    /// Call it after the doubts are applied.
+    pub fn set_bridged_epochs(&self, epochs: &Epochs) {
+        let ids = epochs.bridged_epochs().map(|(epoch, _)| epoch.id);
+        if ids.eq(self.bridged.load().iter().map(|epoch| epoch.id)) {
+            return;
+        }
+        let bridged = epochs.bridged_epochs().map(|(epoch, since)| BridgedEpoch {
+            id: epoch.id,
+            since,
+            journaled_slots: epoch.terms.journaled.iter().collect(),
+        });
+        self.bridged.publish(bridged.collect());
     }
 
     /// Forgets the origins that no question about this time or a later one needs.

@@ -328,6 +328,7 @@ impl Pass {
         let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
         let store = worker.store();
         let fence = LazyCell::new(|| store.versions().fence(now));
+        let is_withheld = worker.withheld_slots();
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -336,7 +337,7 @@ impl Pass {
             }
             let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else { break };
             self.ahead_bytes -= entry.bytes;
-            let Some(part) = self.parts.get(&by) else { continue };
+            let Some(part) = self.parts.get_mut(&by) else { continue };
             // The ring may have changed since the sync began.
             if !worker.router().receives_writes(entry.hash, worker.router().me()) {
                 continue;
@@ -353,14 +354,19 @@ impl Pass {
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(current_until));
             let added = store.replica().find(entry.hash, now, |key, item| {
+                if !item.is_tombstone() && is_withheld(store.replica().slot(entry.hash)) {
+                    part.outcome = part.outcome.max(TransferOutcome::Refused);
+                    return None;
+                }
                 let copies = worker.copies_of(key, item);
                 let content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
                 batch.add_transferred(by, key.bytes(), item, content);
-                content
+                Some(content)
             });
-            repaired += u64::from(added == Some(CopyContent::Whole) && part.is_periodic());
+            repaired +=
+                u64::from(added.flatten() == Some(CopyContent::Whole) && part.is_periodic());
             if batch.is_full() {
                 break;
             }

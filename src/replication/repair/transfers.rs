@@ -114,7 +114,7 @@ impl TransferProgress {
 pub enum TransferOutcome {
     /// All items were accepted.
     Done,
-    /// The node refused some items.
+    /// The node refused some items, or this one had to withhold some.
     Refused,
     /// A message was not answered.
     Lost,

@@ -238,6 +238,11 @@ impl Worker {
         self.trust.own_sequence()
     }
 
+    /// See [`Trust::withheld_slots`].
+    pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
+        self.trust.withheld_slots()
+    }
+
     pub(crate) fn send_copies(
         &self,
         batch: &CopyBatch,

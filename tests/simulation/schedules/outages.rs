@@ -115,3 +115,29 @@ fn a_warm_and_a_cold_restart_as_a_partition_begins_spare_the_majority() {
     });
     assert_eq!(play(&Schedule { events, ..Schedule::random(750) }), [].into());
 }
+
+/// Node 2 changes a key without node 6. After the heal, node 1 gets the old value from 6, and syncs 2.
+#[test]
+#[ignore = "full suite"]
+fn an_old_value_does_not_reach_its_writer_through_a_bridge() {
+    let cuts = vec![
+        (0, 1),
+        (1, 0),
+        (2, 3),
+        (2, 6),
+        (4, 0),
+        (4, 5),
+        (5, 0),
+        (5, 2),
+        (5, 6),
+        (6, 0),
+        (6, 2),
+    ];
+    let events = vec![
+        Event { at_ms: 500, for_ms: 29_711, what: What::Cut(cuts) },
+        Event { at_ms: 2369, for_ms: 4343, what: What::Outage(2, Outage::Drain) },
+        Event { at_ms: 7411, for_ms: 2426, what: What::Outage(3, Outage::Drain) },
+        Event { at_ms: 9828, for_ms: 9253, what: What::Outage(4, Outage::Drain) },
+    ];
+    assert_eq!(play(&Schedule { events, ..Schedule::random(1565) }), [].into());
+}

@@ -62,24 +62,37 @@ fn trimmed_records_cost_nothing_while_another_node_has_them() {
     assert_eq!(hits_after(&[away[0], away[1], &trimmed, &[(0, Step::Wait(PATIENCE))]]), NOTHING);
 }
 
+fn take_steps(model: &mut Model, steps: &[(usize, Step)]) {
+    for &(node, step) in steps {
+        model.step(node, step);
+    }
+}
+
+/// Node 1 has written keys 0 and 1 without node 2, which has then sent its old key 1 to node 0.
+fn bridge_with_an_old_value() -> Model {
+    let mut model = Model::new(3, Flaw::None);
+    let cut = [(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))];
+    take_steps(&mut model, &cut);
+    take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(ALL))]);
+    take_steps(&mut model, &[(0, Step::Wait(PATIENCE / 6)), (0, Step::Exchange(100))].repeat(3));
+    take_steps(&mut model, &[(1, Write(0)), (1, Write(1)), (0, Step::Evict(1))]);
+    assert_eq!(model.hits(0), [0, 2, 3]);
+    take_steps(&mut model, &[(2, Step::Fill), (0, Step::ReceiveItems)]);
+    assert_eq!(model.hits(0), [0, 1, 2, 3]);
+    model
+}
+
 #[test]
 fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values() {
-    let mut model = Model::new(3, Flaw::None);
-    let mut hits_after = |steps: &[(usize, Step)]| {
-        for &(node, step) in steps {
-            model.step(node, step);
-        }
-        model.hits(0)
-    };
-    hits_after(&[
-        (1, Step::CutOneWay(2)),
-        (2, Step::CutOneWay(1)),
-        (1, Step::Notice),
-        (1, Step::Open(ALL)),
-    ]);
-    let news = [(0, Step::Wait(PATIENCE / 6)), (0, Step::Exchange(100))];
-    hits_after(&news.repeat(3));
-    assert_eq!(hits_after(&[(1, Write(0)), (1, Write(1)), (0, Step::Evict(1))]), [0, 2, 3]);
-    assert_eq!(hits_after(&[(2, Step::Fill), (0, Step::ReceiveItems)]), [0, 1, 2, 3]);
-    assert_eq!(hits_after(&[(1, Crash), SETTLE]), [0, 2, 3]);
+    let mut model = bridge_with_an_old_value();
+    take_steps(&mut model, &[(1, Crash), SETTLE]);
+    assert_eq!(model.hits(0), [0, 2, 3]);
+}
+
+#[test]
+fn a_bridge_passes_on_nothing_that_it_may_have_to_drop() {
+    let mut model = bridge_with_an_old_value();
+    take_steps(&mut model, &[(1, Step::Evict(0)), (1, Step::Evict(1))]);
+    take_steps(&mut model, &[(0, Step::Fill), (1, Step::ReceiveItems)]);
+    assert_eq!(model.hits(1), [0, 2, 3]);
 }

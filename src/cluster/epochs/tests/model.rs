@@ -151,6 +151,17 @@ impl Node {
         })
     }
 
+    fn sendable(&self) -> Versions {
+        let is_withheld = |key: usize| {
+            self.epochs.bridged_epochs().any(|(epoch, since)| {
+                covers(Some(&epoch.terms.journaled), key)
+                    && self.origins.is_contested(key as u32 % 2, epoch.id.writer.node, since)
+            })
+        };
+        let visible = self.visible();
+        std::array::from_fn(|key| if is_withheld(key) { 0 } else { visible[key] })
+    }
+
     fn take(&mut self, from: usize, key: usize, version: u64, now: Timestamp) {
         if version > self.items[key] {
             if self.epochs.is_bridge() {
@@ -454,7 +465,7 @@ impl Model {
         for to in self.heard_by(at).collect::<Vec<_>>() {
             let sender = &self.nodes[at];
             if sender.epochs.terms_of(id(to)).takes_values {
-                let transfer = (at, sender.epochs.sequence(), sender.visible());
+                let transfer = (at, sender.epochs.sequence(), sender.sendable());
                 self.nodes[to].transfers.push(transfer);
             }
         }
