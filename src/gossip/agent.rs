@@ -501,8 +501,9 @@ impl Agent {
         self.effects.send(address, &GossipMessage::Hello { from, to, founded, incarnation: 0 });
     }
 
-    /// Continues with a new generation, and contacts the members that were declared down. They went
-    /// on serving on the other side of a partition, with the generation that they have.
+    /// Continues with a new generation, and contacts the members that were declared down. They may
+    /// have gone on serving on the other side of a partition, with the generation that they have.
+    /// Others are really gone, so each node info stays retired until its node is a member again.
     fn rejoin(&mut self) {
         let now = self.effects.now;
         let Some(cause) = self.participation.rejoin(now) else { return };
@@ -513,7 +514,6 @@ impl Agent {
         self.events.push_back(MemberEvent::Renewed { generation, cause });
         for (identity, _) in self.detector.reported().down(now) {
             self.detector.forget(identity, &mut self.effects);
-            self.infos.unretire(identity.node());
             if cause == Cause::ReportedBy(identity.node()) {
                 self.detector.add(identity, &mut self.effects);
             }
@@ -588,6 +588,7 @@ impl Agent {
                 self.detector.spread_now(&mut self.effects);
             }
         } else if is_new {
+            self.infos.unretire(member.identity);
             // A known node info is reported again, because the caller may have dropped it together
             // with the member.
             let info = self.infos.find_or_request(&member.identity, &mut self.effects);
@@ -763,6 +764,69 @@ mod tests {
             matches!(down[..], [MemberEvent::Down(notice)] if notice.node == NodeId(3)),
             "{down:?}"
         );
+    }
+
+    /// Delivers the packets between two agents until they fall silent. Those to others are lost.
+    fn converse(one: &mut Agent, other: &mut Agent) {
+        fn deliver(from: &mut Agent, to: &mut Agent) {
+            while let Some((address, bytes)) = from.poll_transmit() {
+                if address == to.detector.me().address {
+                    to.handle_packet(from.detector.me().address, &bytes, Duration::ZERO);
+                }
+            }
+        }
+
+        for _ in 0..10 {
+            deliver(one, other);
+            deliver(other, one);
+        }
+    }
+
+    /// Introduces two agents, and has them compare their node infos.
+    fn meet(one: &mut Agent, other: &mut Agent) {
+        one.greet(other.detector.me(), Duration::ZERO);
+        converse(one, other);
+        one.exchange();
+        converse(one, other);
+    }
+
+    /// Node 1, which has declared node 2 down in a minority and then rejoined.
+    fn rejoined_without(lost: &mut Agent) -> Agent {
+        let mut rejoined = agent(1);
+        meet(&mut rejoined, lost);
+        assert!(rejoined.info_of(NodeId(2)).is_some());
+        // Rumours of node 2 die down, so that only a comparison can spread its node info.
+        for _ in 0..100 {
+            rejoined.detector.gossip(&mut rejoined.effects);
+        }
+        let minority = PartitionClaim { has_majority: false, ..PartitionClaim::NEWCOMER };
+        rejoined.set_claim(minority, Duration::ZERO);
+        rejoined.declare_down(NodeId(2), 1, Duration::ZERO);
+        rejoined.participation.plan_rejoin(Cause::Itself, &mut rejoined.effects);
+        rejoined.rejoin();
+        rejoined.set_info(info(1), Duration::ZERO);
+        while rejoined.poll_transmit().is_some() {}
+        assert_eq!((rejoined.generation(), rejoined.live()), (2, 0));
+        rejoined
+    }
+
+    #[test]
+    fn a_node_that_rejoins_does_not_spread_the_infos_of_dead_nodes() {
+        let mut rejoined = rejoined_without(&mut agent(2));
+        let mut newcomer = agent(3);
+        meet(&mut newcomer, &mut rejoined);
+        assert_eq!(newcomer.info_of(NodeId(2)), None);
+        assert_eq!((newcomer.live(), rejoined.live()), (1, 1));
+    }
+
+    #[test]
+    fn a_node_that_rejoins_accepts_the_info_of_a_lost_node_that_answers() {
+        let mut lost = agent(2);
+        let mut rejoined = rejoined_without(&mut lost);
+        lost.set_info(info(2), Duration::ZERO);
+        while lost.poll_transmit().is_some() {}
+        meet(&mut rejoined, &mut lost);
+        assert_eq!(rejoined.info_of(NodeId(2)), Some((1, 1)));
     }
 
     #[test]

@@ -96,9 +96,9 @@ impl InfoExchange {
         self.ledger.lock().infos.retire(member.node(), member.generation);
     }
 
-    /// Exchanges the info of a node again, because it may be alive.
-    pub(crate) fn unretire(&mut self, node: NodeId) {
-        self.ledger.lock().infos.unretire(node);
+    /// Exchanges the info of a node again, because it has turned out to be live.
+    pub(crate) fn unretire(&mut self, member: Identity) {
+        self.ledger.lock().infos.unretire(member.node(), member.generation);
     }
 
     pub(crate) fn forget(&mut self, node: NodeId) {

@@ -108,10 +108,12 @@ impl NodeInfos {
         }
     }
 
-    /// Includes a node again, because it may be alive.
-    pub(crate) fn unretire(&mut self, node: NodeId) {
-        self.retired.remove(&node);
-        self.summary = None;
+    /// Includes a node again, if the generation in which it is live is excluded.
+    pub(crate) fn unretire(&mut self, node: NodeId, generation: u64) {
+        if self.retired.get(&node).is_some_and(|&at| generation <= at) {
+            self.retired.remove(&node);
+            self.summary = None;
+        }
     }
 
     /// Removes everything that is known of a node.
