@@ -54,9 +54,10 @@ struct LockedCalls<'a> {
 struct LinkCalls {
     link: Option<Arc<Link>>,
     calls: CallTable,
-    /// The time of the first call since the link was last idle, in Unix milliseconds.
-    first_call_ms: u64,
-    /// The time of the last reply, in Unix milliseconds.
+    /// The time of the first call since the link was last idle, or of a later answer by way of a
+    /// replica, in Unix milliseconds.
+    wait_began_ms: u64,
+    /// The time of the last reply on the link itself, in Unix milliseconds.
     last_reply_ms: u64,
 }
 
@@ -70,7 +71,7 @@ impl LinkCalls {
     fn waiting_since_ms(&self) -> u64 {
         match self.calls.len() {
             0 => u64::MAX,
-            _ => self.first_call_ms.max(self.last_reply_ms),
+            _ => self.wait_began_ms.max(self.last_reply_ms),
         }
     }
 }
@@ -148,7 +149,7 @@ impl Peer {
             return Err(unsent(call));
         };
         if state.calls.len() == 0 {
-            state.first_call_ms = started_ms(&call);
+            state.wait_began_ms = started_ms(&call);
         }
         let number = match state.calls.begin(call) {
             Ok(number) => number,
@@ -255,7 +256,7 @@ impl Peer {
         now: Timestamp,
     ) {
         let call = self.lock_for(address).and_then(|mut state| {
-            state.last_reply_ms = now.unix_ms();
+            state.wait_began_ms = now.unix_ms();
             state.calls.end(address.call)
         });
         if let Some(call) = call {

@@ -142,7 +142,7 @@ impl Rpc {
                 (call, CallOutcome::Inspected(report.into()))
             }
             Message::ChainedReply(reply) => {
-                self.take_chained_reply(reply, now());
+                self.take_chained_reply(link, reply, now());
                 return true;
             }
             _ => return false,
@@ -151,9 +151,11 @@ impl Rpc {
         true
     }
 
-    /// Ends a call with the replies that its primary has handed to a replica.
+    /// Ends a call with the replies that its primary has handed to a replica. They show that the
+    /// primary can answer reads only if they have come on a `link` from the primary itself.
     pub fn take_chained_reply(
         &self,
+        link: &Link,
         ChainedReply { to, executed }: ChainedReply<'_>,
         now: Timestamp,
     ) {
@@ -163,7 +165,12 @@ impl Rpc {
             }
             _ => CallOutcome::Lost,
         };
-        self.with_peer(NodeId(to.primary), |peer| peer.answered_by_replica(to, outcome, now));
+        let primary = NodeId(to.primary);
+        self.with_peer(primary, |peer| peer.answered_by_replica(to, outcome, now));
+        if link.node() == primary {
+            self.record_progress(link, now);
+            self.peers.close_breaker(primary);
+        }
     }
 
     /// The [value](Execute::kept_value) of one of this node's calls, unless that has ended.

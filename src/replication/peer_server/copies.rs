@@ -61,7 +61,7 @@ impl CopyReceiver {
         }
         let caller = NodeId(write.caller);
         if caller == self.worker.router().me() {
-            self.worker.rpc().take_chained_reply(write.reply, now);
+            self.worker.rpc().take_chained_reply(link, write.reply, now);
         } else {
             self.worker.rpc().tell(caller, &Message::ChainedReply(write.reply));
         }
