@@ -328,6 +328,16 @@ impl RingState {
             && self.participants == other.participants
     }
 
+    /// Whether this is the same change as `before`, and no node can have followed another in between.
+    /// An unseen phase, or another coordinator, may have cancelled the change and emptied the new owners.
+    #[must_use]
+    pub fn continues(&self, before: &Self) -> bool {
+        let source = |rings: &Self| (rings.cluster, rings.coordinator_epoch, rings.coordinator);
+        source(self) == source(before)
+            && matches!(self.ring_epoch.checked_sub(before.ring_epoch), Some(0 | 1))
+            && self.is_same_change(before)
+    }
+
     /// This phase with `me` as the coordinator, in an epoch above `seen`, the greatest that was
     /// seen of others.
     #[must_use]
@@ -691,6 +701,21 @@ mod tests {
         let fill = begun.next(&lacking).unwrap();
         assert_eq!(fill.next(&lacking), None, "node B would become a primary without its data");
         assert_eq!(fill.next(&all).unwrap().phase, RingPhase::HandOver);
+    }
+
+    #[test]
+    fn a_retry_continues_a_change_unless_it_may_have_been_interrupted() {
+        let all = known(&[A, B, C], &ALL);
+        let fill = settled(&[A, B]).next(&all).unwrap().next(&all).unwrap();
+        let hand_over = fill.next(&all).unwrap();
+        let late = CoordinatorInput { is_acknowledged: false, is_late: true, ..all };
+        let retry = hand_over.next(&late).unwrap();
+        assert!(retry.continues(&hand_over));
+        assert!(retry.continues(&retry), "a phase may be sent twice");
+        assert!(!retry.continues(&fill), "the phase in between may have been `settled`");
+        assert!(!retry.with_coordinator(B, 0).continues(&hand_over));
+        let restarted = known(&[A, B, C], &[ALL[0], ALL[1], (C, 2, false)]);
+        assert!(!hand_over.next(&restarted).unwrap().continues(&hand_over));
     }
 
     /// The ring of a further node would have to be built first.

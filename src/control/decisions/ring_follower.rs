@@ -40,6 +40,10 @@ pub(crate) struct RingFollower {
     clock: Arc<Clock>,
     layout: Layout,
     pending: Option<PendingPhase>,
+    /// The last ring that was pending. A slow node hears of phases that it never applies.
+    last_heard: Option<RingState>,
+    /// Some ring since the one that this node applies did not [continue](RingState::continues) its change.
+    is_interrupted: bool,
     trust: RingTrust,
     build: BackgroundBuild,
     /// Coordinators that wait for the message that this node has finished a phase.
@@ -120,6 +124,8 @@ impl RingFollower {
             clock: Arc::clone(clock),
             layout,
             pending: None,
+            last_heard: None,
+            is_interrupted: false,
             trust: RingTrust::Current,
             build: BackgroundBuild::Idle,
             waiting_coordinators: BTreeMap::new(),
@@ -164,6 +170,8 @@ impl RingFollower {
 
     /// Keeps a ring to apply as soon as that is safe.
     pub(crate) fn follow(&mut self, rings: RingState) {
+        let before = self.last_heard.replace(rings.clone());
+        self.is_interrupted |= before.is_none_or(|before| !rings.continues(&before));
         // A newer ring does not make up for the missed phases.
         let has_missed_phases =
             self.pending.as_ref().is_some_and(|pending| pending.has_missed_phases);
@@ -303,6 +311,9 @@ impl RingFollower {
         });
         let phase = rings.phase;
         out.push(ControlEffect::LogRingPhase(phase, rings.ring_epoch));
+        if mem::take(&mut self.is_interrupted) || has_missed_phases {
+            reconciler.forget_fill();
+        }
         reconciler.apply_rings(applied, out)?;
         self.barrier = Some(self.work.barrier(None));
         self.applied_at = self.clock.now();

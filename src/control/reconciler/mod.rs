@@ -69,6 +69,8 @@ pub(crate) struct Reconciler {
     status: StatusBoard,
     takeover: Takeover,
     syncs: PeerSyncs,
+    /// The receivers of this ring change's `fill`, for as long as a retry may rely on it.
+    fill_receivers: Option<Vec<NodeId>>,
     recorder: EpochRecorder,
     refills_at_announce: u64,
     fallback: Fallback,
@@ -120,6 +122,7 @@ impl Reconciler {
             ),
             takeover: wiring::takeover(parts, control, router, config),
             syncs: wiring::peer_syncs(parts, router, started),
+            fill_receivers: None,
             refills_at_announce: 0,
             fallback: Fallback::default(),
             purging: Purging::new(
@@ -255,6 +258,7 @@ impl Reconciler {
         match effect {
             LifecycleEffect::StopExecuting => {
                 self.authority.step_down();
+                self.forget_fill();
                 self.recorder.stop();
                 self.begun_work = Some(self.work.barrier(None));
             }
@@ -432,6 +436,12 @@ impl Reconciler {
         let node = change.node;
         self.status.record_departure(&change, &self.known);
         self.takeover.handle_member_change(&change, &self.known);
+        // The coordinator may not have noticed the absence.
+        if matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
+            && self.known.is_on_ring(node)
+        {
+            self.forget_fill();
+        }
         match change.what {
             MemberChangeKind::Down => {
                 if let Some(info) =
@@ -538,6 +548,11 @@ impl Reconciler {
         }
     }
 
+    /// Makes the next `fill` send its slots, even if an earlier one has.
+    pub(crate) fn forget_fill(&mut self) {
+        self.fill_receivers = None;
+    }
+
     /// Starts the transfers and the purge of the phase that was just applied, and returns the nodes
     /// that receive slots. `fingerprint_before` is that of the previous ring.
     pub(crate) fn start_phase_work(
@@ -550,6 +565,10 @@ impl Reconciler {
             self.syncs.forget_marks(&self.known);
         }
         if phase == RingPhase::Fill {
+            if let Some(receivers) = &self.fill_receivers {
+                // They have been sent every write since, and whatever they lack is marked as stale.
+                return receivers.clone();
+            }
             let me = self.known.me();
             transfers.extend(self.router.view(|view| self.fallback.transfers(view, me)));
             if self.router.view(|view| view.is_returning(me)) {
@@ -571,7 +590,10 @@ impl Reconciler {
                 );
             }
         }
-        let receivers = transfers.iter().map(|&(node, _)| node).collect();
+        let receivers: Vec<NodeId> = transfers.iter().map(|&(node, _)| node).collect();
+        if phase == RingPhase::Fill {
+            self.fill_receivers = Some(receivers.clone());
+        }
         self.transfer(transfers);
         if fingerprint_before != self.known.ring_fingerprint() {
             self.syncs.restart_catch_ups(&self.known);

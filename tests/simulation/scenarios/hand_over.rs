@@ -1,7 +1,8 @@
 //! While a ring change hands slots over, their keys have no executor. That stays short, even if a
 //! node dies, stalls or is heard of late.
 
-use crate::harness::run::{Plan, wait_until_settled};
+use crate::harness::client::Client;
+use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
@@ -108,6 +109,42 @@ fn late_news_of_a_departure_does_not_delay_a_hand_over() {
         });
         phases.check(seed, "a departure");
         assert!(world.now_ms() < started + 1000, "seed {seed}: the ring change should not wait");
+    }
+}
+
+fn slots_compared(world: &World) -> Vec<u64> {
+    let running = world.nodes.iter().filter_map(|node| node.up.as_ref());
+    running.map(|up| up.parts.repairs.sync_counters.counts().slots_compared).collect()
+}
+
+#[test]
+fn a_late_hand_over_does_not_repeat_the_fill() {
+    const KEYS: usize = 100;
+    let mut world = three_nodes(1);
+    for key in 0..KEYS {
+        let set = format!("set key-{key} 0 0 1\r\nx\r\n");
+        assert_eq!(ask(&mut world, &mut Client::new(0), &set), "STORED\r\n");
+    }
+    let leader = coordinator(&world);
+    let reach = |world: &mut World, phase: RingPhase| {
+        Phases::default().step_until(world, None, |world| world.nodes[leader].phase == Some(phase));
+    };
+    let before_fill = slots_compared(&world);
+    world.add_node();
+    reach(&mut world, RingPhase::HandOver);
+    let after_fill = slots_compared(&world);
+    assert_ne!(after_fill[..3], before_fill[..]);
+
+    world.stall((leader + 1) % 3, 2 * ROLLBACK_MS);
+    reach(&mut world, RingPhase::Write);
+    reach(&mut world, RingPhase::HandOver);
+    assert_eq!(slots_compared(&world), after_fill);
+
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+    for key in 0..KEYS {
+        let answer = ask(&mut world, &mut Client::new(3), &format!("get key-{key}\r\n"));
+        assert_eq!(answer, format!("VALUE key-{key} 0 1\r\nx\r\nEND\r\n"));
     }
 }
 
