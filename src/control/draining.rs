@@ -83,7 +83,9 @@ impl DrainHandle {
         self.keeps_memory.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn keeps_memory(&self) -> bool {
+    /// Whether the node writes its memory to a file when it stops.
+    #[must_use]
+    pub fn keeps_memory(&self) -> bool {
         self.keeps_memory.load(Ordering::Relaxed)
     }
 

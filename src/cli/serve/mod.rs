@@ -109,7 +109,6 @@ pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, 
         timeout: args.cluster.drain_timeout,
         on_sigterm: args.cluster.on_sigterm,
         grace: args.cluster.grace,
-        keeps_memory: args.warm_file.is_some(),
     });
     let admin_address = door.as_ref().map(|(door, _)| door.address());
     let reloader =

@@ -70,16 +70,11 @@ pub(super) struct HandingOver {
     pub(super) on_sigterm: HandOverScope,
     /// How long the other nodes keep this node's keys for it.
     pub(super) grace: Duration,
-    /// Whether the node writes its memory to a file when it stops.
-    pub(super) keeps_memory: bool,
 }
 
 impl HandingOver {
     /// Returns none on a single node, which stops like any other server.
     fn begin(self, scope: HandOverScope) -> Option<RunningHandOver> {
-        if self.keeps_memory {
-            self.draining.set_keeps_memory();
-        }
         self.draining.begin(scope);
         if self.draining.outcome() == Some(DrainOutcome::Alone) {
             return None;
@@ -139,7 +134,7 @@ impl Signals {
                 handing_over.as_ref().map_or(HandOverScope::Stop, |hand_over| hand_over.on_sigterm);
             let (grace, keeps_memory) = handing_over
                 .as_ref()
-                .map(|hand_over| (hand_over.grace, hand_over.keeps_memory))
+                .map(|hand_over| (hand_over.grace, hand_over.draining.keeps_memory()))
                 .unwrap_or_default();
             loop {
                 let departure = tokio::select! {

@@ -346,6 +346,9 @@ impl Running {
         let clients = Clients::start(&clients, &server, listeners, new_factory);
         let clients = clients.map_err(StartError::Thread)?;
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
+        if warm.is_some() {
+            parts.control.drain.set_keeps_memory();
+        }
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
         Ok(Self { bound, server, tls, clients, crawler, relay, control, parts, epochs, warm })
