@@ -3,6 +3,7 @@
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// When a node last took a value in each slot, by sender.
 #[derive(Clone, Debug, Default)]
@@ -14,20 +15,19 @@ impl Origins {
         self.0.insert((slot, sender), now);
     }
 
-    /// The slots with values that any node but this writer has sent since some time, in order.
-    #[must_use]
-    pub fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
-        let foreign = self.0.iter().filter(|&(&(_, sender), &at)| sender != writer && at >= since);
-        let mut slots: Vec<u32> = foreign.map(|(&(slot, _), _)| slot).collect();
-        slots.dedup();
-        slots
-    }
-
-    /// Whether a slot is among the [contested](Self::contested_slots) ones.
-    #[must_use]
-    pub fn is_contested(&self, slot: u32, writer: NodeId, since: Timestamp) -> bool {
-        let mut senders = self.0.range((slot, NodeId(0))..=(slot, NodeId(u64::MAX)));
-        senders.any(|(&(_, sender), &at)| sender != writer && at >= since)
+    /// Those of these slots with values that any node but this writer has sent since some time. A slot
+    /// appears once for each such node.
+    pub fn contested_slots(
+        &self,
+        among: RangeInclusive<u32>,
+        writer: NodeId,
+        since: Timestamp,
+    ) -> impl Iterator<Item = u32> {
+        let (first, last) = among.into_inner();
+        self.0
+            .range((first, NodeId(0))..=(last, NodeId(u64::MAX)))
+            .filter(move |&(&(_, sender), &at)| sender != writer && at >= since)
+            .map(|(&(slot, _), _)| slot)
     }
 
     /// Forgets the values from before some time.

@@ -83,15 +83,15 @@ impl Trust {
         self.admits(node, sequence)
     }
 
-    /// See [`Origins::contested_slots`].
+    /// All [`Origins::contested_slots`], in order and once each.
     pub fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
         let since = start_of_writes_at(since);
-        let mut slots: Vec<u32> = self
-            .origins
-            .iter()
-            .flat_map(|shard| shard.locked().contested_slots(writer, since))
-            .collect();
+        let mut slots = Vec::new();
+        for shard in &self.origins {
+            slots.extend(shard.locked().contested_slots(0..=u32::MAX, writer, since));
+        }
         slots.sort_unstable();
+        slots.dedup();
         slots
     }
 
@@ -103,11 +103,11 @@ impl Trust {
             bridged.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
                 let origins = &self.origins[slot as usize % ORIGIN_SHARDS];
                 journaled_slots.binary_search(&slot).is_ok()
-                    && origins.locked().is_contested(
-                        slot,
-                        id.writer.node,
-                        start_of_writes_at(*since),
-                    )
+                    && origins
+                        .locked()
+                        .contested_slots(slot..=slot, id.writer.node, start_of_writes_at(*since))
+                        .next()
+                        .is_some()
             })
         }
     }

@@ -155,7 +155,10 @@ impl Node {
         let is_withheld = |key: usize| {
             self.epochs.bridged_epochs().any(|(epoch, since)| {
                 covers(Some(&epoch.terms.journaled), key)
-                    && self.origins.is_contested(key as u32 % 2, epoch.id.writer.node, since)
+                    && self
+                        .origins
+                        .contested_slots(0..=1, epoch.id.writer.node, since)
+                        .any(|slot| slot == key as u32 % 2)
             })
         };
         let visible = self.visible();
@@ -184,7 +187,7 @@ impl Node {
                 );
             }
             (Doubt::Contest(writer, journal, since), _) => {
-                let slots = self.origins.contested_slots(writer, since);
+                let slots: Vec<u32> = self.origins.contested_slots(0..=1, writer, since).collect();
                 for &key in journal.keys.iter().filter(|&key| slots.contains(&(key % 2))) {
                     self.items[key as usize] = 0;
                 }
