@@ -260,6 +260,9 @@ impl EpochRecorder {
         let turned_away = trust.take_turned_away();
         let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
         trust.set_bridged_epochs(&self.epochs);
+        if !trust.is_bridge() {
+            self.handles.repairs.stale.release_withheld();
+        }
 
         if has_dropped || !turned_away.is_empty() {
             self.refills += 1;

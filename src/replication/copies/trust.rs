@@ -126,6 +126,15 @@ impl Trust {
         self.bridged.publish(bridged.collect());
     }
 
+    /// Has this node bridge an epoch of node 2, during which node 3 sends it a value in this slot.
+    #[cfg(test)]
+    pub(crate) fn contest(&self, slot: u32, now: Timestamp) {
+        let writer = ringcached_cluster::epochs::RunId { node: NodeId(2), started: 1 };
+        let id = EpochId { writer, number: 1 };
+        self.bridged.publish(vec![BridgedEpoch { id, since: now, journaled_slots: vec![slot] }]);
+        self.admits_rival(NodeId(3), 0, slot, now);
+    }
+
     /// Forgets the origins that no question about this time or a later one needs.
     pub fn trim_origins(&self, since: Timestamp) {
         for shard in &self.origins {

@@ -354,24 +354,57 @@ impl Pass {
                 .entry(current_until)
                 .or_insert_with(|| CopyBatch::for_transfer(current_until));
             let added = store.replica().find(entry.hash, now, |key, item| {
-                if !item.is_tombstone() && is_withheld(store.replica().slot(entry.hash)) {
-                    part.outcome = part.outcome.max(TransferOutcome::Refused);
-                    return None;
-                }
                 let copies = worker.copies_of(key, item);
-                let content = worker.router().view(|view| {
+                let mut content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
+                let slot = store.replica().slot(entry.hash);
+                if content == CopyContent::Whole && !item.is_tombstone() && is_withheld(slot) {
+                    content = CopyContent::Withheld;
+                    self.repairs.stale.mark_withheld(by, slot);
+                    // After a heal the epoch is about to close, so a few more attempts are worth the wait.
+                    part.outcome = part.outcome.max(TransferOutcome::Refused);
+                }
                 batch.add_transferred(by, key.bytes(), item, content);
-                Some(content)
+                content
             });
-            repaired +=
-                u64::from(added.flatten() == Some(CopyContent::Whole) && part.is_periodic());
+            repaired += u64::from(added == Some(CopyContent::Whole) && part.is_periodic());
             if batch.is_full() {
                 break;
             }
         }
         self.repairs.sync_counters.count_repaired(repaired);
         batches
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{START_MS, parts_of};
+    use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
+    use std::sync::atomic::AtomicU64;
+
+    #[test]
+    fn a_bridge_removes_the_older_copy_and_owes_the_value() {
+        let to = NodeId(2);
+        let parts = parts_of(&[NodeId(1), to], &Arc::new(AtomicU64::new(START_MS)));
+        let worker = Worker::new(&parts, 0);
+        let now = parts.clock.now();
+        let key = worker.router().hashed(Key::new(b"k").unwrap());
+        let set = Op::Store(StoreOp::new(StoreMode::Set, b"v", Expiry::Never));
+        let version = parts.store.apply(key, now, &set, |_, item| item.unwrap().meta().version);
+        let slot = parts.store.replica().slot(key.hash);
+        parts.trust.contest(slot, now);
+
+        let mut pass = Pass::new([(to, SyncScope::default())], &parts.repairs, Duration::ZERO);
+        pass.wanted.push_back(WantedItem::again(to, key.hash, now));
+        let (_, batch) = pass.take_wanted(&worker, now).pop_first().unwrap();
+        let (items, _) = batch.calls()[0].items(now);
+        assert!(items[0].body.is_none());
+        assert_eq!(items[0].version, version.predecessor().0);
+        assert_eq!(pass.parts[&to].outcome, TransferOutcome::Refused);
+        parts.repairs.stale.release_withheld();
+        assert!(parts.repairs.stale.has(to, slot));
     }
 }

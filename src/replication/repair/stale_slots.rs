@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 const SYNC_PAUSE_MS: u64 = 1000;
 const FIRST_PAUSE_MS: u64 = 50;
 
-/// Number of attempts to send a node items that it refuses for lack of room. After that the sync
-/// counts as done: the node has dropped its older copies of them.
+/// Number of attempts to send a node items that it refuses for lack of room, or whose values this
+/// node withholds. After that the sync counts as done: the node has dropped its older copies of them.
 pub(crate) const SYNC_TRIES: u32 = 3;
 
 /// The slots whose copies on other nodes may be older than this node's.
@@ -35,6 +35,9 @@ struct StaleCopies {
     new: SharedMarks,
     /// The marks that a sync has taken. They stay here until one succeeds.
     taken: SharedMarks,
+    /// The slots in which this node has withheld values as a bridge. Nothing waits for them, because a
+    /// link may stay cut for any length of time.
+    withheld: SharedSlotSet,
     attempts: Mutex<SyncAttempts>,
 }
 
@@ -94,7 +97,12 @@ impl SharedMarks {
 impl StaleCopies {
     fn new(slots: u32) -> Self {
         let attempts = Mutex::default();
-        Self { new: SharedMarks::new(slots), taken: SharedMarks::new(slots), attempts }
+        Self {
+            new: SharedMarks::new(slots),
+            taken: SharedMarks::new(slots),
+            withheld: SharedSlotSet::new(slots),
+            attempts,
+        }
     }
 
     /// Marks only ever move from the first of these to the second, so a reader misses none.
@@ -137,7 +145,7 @@ impl StaleSlots {
 
     /// Marks slots that a node has to get, as far as they differ. The next sync begins at once.
     pub fn mark(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.add(node, slots, |marks| &marks.may_differ);
+        self.add(node, slots, |copies| &copies.new.may_differ);
         self.look(node, |copies| {
             let mut attempts = copies.attempts.locked();
             attempts.refusals = 0;
@@ -147,7 +155,7 @@ impl StaleSlots {
 
     /// Marks slots in which a node missed a write.
     pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.add(node, slots, |marks| &marks.missed);
+        self.add(node, slots, |copies| &copies.new.missed);
     }
 
     pub(crate) fn mark_keys_missed(&self, node: NodeId, keys: &[KeyHash]) {
@@ -155,6 +163,19 @@ impl StaleSlots {
             node,
             keys.iter().map(|key| key.slot(u64::BITS - self.slots.ilog2()) as u32),
         );
+    }
+
+    /// Remembers a slot in which a node was not sent a value, until [`Self::release_withheld`].
+    pub(crate) fn mark_withheld(&self, node: NodeId, slot: u32) {
+        self.add(node, [slot], |copies| &copies.withheld);
+    }
+
+    /// Has the slots with withheld values synced. They count as missed, because only an expiry may
+    /// differ. A sync that is being retried gets no extra attempts.
+    pub fn release_withheld(&self) {
+        for copies in self.copies.load().values().filter(|copies| !copies.withheld.is_empty()) {
+            copies.withheld.move_to(&copies.new.missed);
+        }
     }
 
     /// Whether a node has missed a write that it has not been sent since.
@@ -258,6 +279,7 @@ impl StaleSlots {
         let is_running = self.look(node, |copies| {
             let mut attempts = copies.attempts.locked();
             copies.marks().into_iter().for_each(SharedMarks::clear);
+            copies.withheld.clear();
             *attempts = SyncAttempts { is_running: attempts.is_running, ..SyncAttempts::default() };
             attempts.is_running
         });
@@ -275,14 +297,14 @@ impl StaleSlots {
         &self,
         node: NodeId,
         slots: impl IntoIterator<Item = u32>,
-        kind: impl Fn(&SharedMarks) -> &SharedSlotSet,
+        kind: impl Fn(&StaleCopies) -> &SharedSlotSet,
     ) {
         let mut slots = slots.into_iter().peekable();
         if slots.peek().is_some() && self.look(node, |_| ()).is_none() {
             let copies = Arc::new(StaleCopies::new(self.slots));
             self.copies.update(|all| _ = all.entry(node).or_insert(Arc::clone(&copies)));
         }
-        self.look(node, |copies| kind(&copies.new).add(slots));
+        self.look(node, |copies| kind(copies).add(slots));
     }
 }
 
@@ -351,6 +373,26 @@ mod tests {
         assert!(stale.are_all_synced());
         stale.forget(NODE);
         assert_eq!(stale.nodes(), []);
+    }
+
+    #[test]
+    fn withheld_slots_outlast_their_sync_without_holding_it_up() {
+        let stale = StaleSlots::new(256);
+        stale.mark_missed(NODE, [3, 7]);
+        for _ in 0..SYNC_TRIES {
+            drop(stale.begin_sync(NODE));
+            stale.mark_withheld(NODE, 7);
+            stale.end_sync(NODE, TransferOutcome::Refused, at(0));
+        }
+        assert!(stale.is_synced(NODE) && !stale.has_missed(NODE));
+        assert_eq!(stale.due(at(SYNC_PAUSE_MS)), []);
+
+        stale.release_withheld();
+        assert_eq!(stale.due(at(0)), [NODE]);
+        assert_eq!(listed(&stale.begin_sync(NODE).missed), [7]);
+        stale.end_sync(NODE, TransferOutcome::Done, at(0));
+        stale.release_withheld();
+        assert!(stale.are_all_synced());
     }
 
     /// The number of attempts, with pauses between them, until a sync with this outcome is given up.
