@@ -46,6 +46,8 @@ pub(crate) struct WrittenItem<'a> {
     pub(crate) write: CopiedWrite,
     /// Which owners are meant to keep it.
     pub(crate) copies: Copies,
+    /// Whether its value has to stay on this node, which may yet have to drop it as a bridge.
+    pub(crate) is_withheld: bool,
 }
 
 impl Replicator {
@@ -73,7 +75,7 @@ impl Replicator {
         batch: &mut CopyBatch,
         view: &ClusterView,
         placed: &PlacedKey,
-        &WrittenItem { key, write, item, copies }: &WrittenItem<'_>,
+        &WrittenItem { key, write, item, copies, is_withheld }: &WrittenItem<'_>,
     ) {
         let key = key.bytes();
         let hash = placed.hash();
@@ -91,7 +93,11 @@ impl Replicator {
             if node == self.me {
                 continue;
             }
-            let content = CopyContent::for_owner(node, self.me, copies, view, hash);
+            let mut content = CopyContent::for_owner(node, self.me, copies, view, hash);
+            if is_withheld && content == CopyContent::Whole {
+                content = CopyContent::Withheld;
+                self.repairs.stale.mark_withheld(node, view.slot(hash));
+            }
             if !view.roster().keeps_copies(owner) {
                 self.repairs.stale.mark_missed(node, [view.slot(hash)]);
                 if is_required {

@@ -71,6 +71,32 @@ fn a_write_returns_the_copies_that_its_reply_waits_for() {
 }
 
 #[test]
+fn a_touch_on_a_bridge_passes_on_no_contested_value() {
+    let scene = Scene::new();
+    let touch = b"touch k 0\r\n";
+    for request in [SET, touch] {
+        drop(scene.execute(request));
+        scene.take_copy();
+    }
+    let key = scene.worker.router().hashed(Key::new(b"k").unwrap());
+    let slot = scene.parts.store.replica().slot(key.hash);
+    scene.parts.trust.contest(slot, scene.worker.now());
+
+    drop(scene.execute(touch));
+    let frame = scene.link.take_outgoing();
+    let Ok(Message::Replicate(copies)) = Message::decode(&frame[FRAME_PREFIX_BYTES..]) else {
+        panic!("no copy was sent");
+    };
+    assert!(copies.items[0].body.is_none());
+    scene.parts.repairs.stale.release_withheld();
+    assert!(scene.parts.repairs.stale.has(REPLICA, slot));
+
+    // A new value owes nothing to the contested one.
+    drop(scene.execute(SET));
+    scene.take_copy();
+}
+
+#[test]
 fn a_read_has_no_copies() {
     let (calls, sent) = Scene::new().execute(b"get k\r\n");
     assert!(calls.is_empty() && sent.is_none());

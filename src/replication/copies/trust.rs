@@ -7,8 +7,8 @@ use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Whose values this node takes.
@@ -98,7 +98,7 @@ impl Trust {
     /// Returns a test for the slots whose items must stay on this node, because it may yet have to drop
     /// them. Call this before an item is read, and the test afterwards.
     pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
-        let bridged = Arc::clone(&self.bridged.load());
+        let bridged = self.bridged.load();
         move |slot| {
             bridged.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
                 let origins = &self.origins[slot as usize % ORIGIN_SHARDS];

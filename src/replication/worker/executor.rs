@@ -330,12 +330,21 @@ impl<'a> Executor<'a> {
         let mut has_changed = false;
         let mut is_missing = false;
         let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
+        let worker = self.worker;
+        let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
+        let withheld_slots = (!makes_version && !is_alone).then(|| worker.withheld_slots());
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
                 let queued = replaced.and_then(|old| self.queue_for_remotes(key, op, outcome, old));
                 if !is_alone && let Some(placed) = placed {
-                    self.replicate(key, placed, op, item, queued);
+                    let is_withheld = withheld_slots.as_ref().is_some_and(|contains| {
+                        !item.is_tombstone() && contains(worker.store.replica().slot(key.hash))
+                    });
+                    let write = CopiedWrite { key: key.hash, makes_version, queued };
+                    let copies = worker.copies_of(key.key, item);
+                    let written = WrittenItem { key: key.key, item, write, copies, is_withheld };
+                    self.replicate(placed, &written);
                 }
             }
             // A tombstone is for the other owners. The client sees that there is no item.
@@ -386,25 +395,15 @@ impl<'a> Executor<'a> {
     }
 
     #[inline]
-    fn replicate(
-        &mut self,
-        HashedKey { key, hash }: HashedKey<'_>,
-        placed: &PlacedKey,
-        op: &Op<'_>,
-        item: &StoredItem<'_>,
-        queued: Option<QueuedChange>,
-    ) {
+    fn replicate(&mut self, placed: &PlacedKey, written: &WrittenItem<'_>) {
         let worker = self.worker;
         if self.mirroring_writer.is_some() {
-            self.last_version = item.meta().version;
+            self.last_version = written.item.meta().version;
         }
-        let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-        let write = CopiedWrite { key: hash, makes_version, queued };
-        let written = WrittenItem { key, item, write, copies: worker.copies_of(key, item) };
         let batch = self.copies.get_or_insert_default();
         worker.router.view(|view| {
-            worker.replicator.journal(batch, view, hash);
-            worker.replicator.add_copies(batch, view, placed, &written);
+            worker.replicator.journal(batch, view, written.write.key);
+            worker.replicator.add_copies(batch, view, placed, written);
         });
     }
 
