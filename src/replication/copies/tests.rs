@@ -1,13 +1,14 @@
 //! Follows a write from its executor to the link of the key's other owner.
 
-use crate::testing::{START_MS, parts_of};
+use crate::testing::{START_MS, parts_of, tick};
+use crate::worker::replies::ReplyBuilder;
 use crate::{Executor, ReplicationParts, SentCopies, Worker};
 use ringcached_calls::CallSet;
 use ringcached_links::{CALL_MS, Link};
-use ringcached_protocol::item::Key;
+use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_ring::NodeId;
-use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, Role};
+use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, MirrorRequest, Reply, Role};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -94,6 +95,32 @@ fn a_touch_on_a_bridge_passes_on_no_contested_value() {
     // A new value owes nothing to the contested one.
     drop(scene.execute(SET));
     scene.take_copy();
+}
+
+#[test]
+fn a_bridge_gives_no_term_for_the_mirror_of_a_contested_value() {
+    let parts = parts_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)));
+    let worker = Worker::new(&parts, 0);
+    let now = parts.clock.now();
+    tick(&parts, now);
+    parts.readers.add(REPLICA, 300);
+    let _batch = worker.begin_batch();
+    let key = worker.router().hashed(Key::new(b"k").unwrap());
+    let set = Op::Store(StoreOp::new(StoreMode::Set, b"v", Expiry::Never));
+    parts.store.apply(key, now, &set, |_, _| ());
+    let command = ItemRequest::parse(Protocol::Text, b"get k\r\n", worker.router().seed()).unwrap();
+    let value = command.value_in(command.body().unwrap()).unwrap();
+    let (request, _) = command.translate(value, now);
+    let term_ms = || {
+        let mirror = MirrorRequest { version: 0, wants_term: true };
+        let mut replies = ReplyBuilder::new(&worker, Role::Primary, 100);
+        let reply = replies.execute_for_mirror(&request, REPLICA, mirror);
+        let Reply::ForMirror(_, _, terms) = reply else { panic!("the item was not found") };
+        terms.term_ms
+    };
+    assert!(term_ms() > 0);
+    parts.trust.contest(parts.store.replica().slot(key.hash), now);
+    assert_eq!(term_ms(), 0);
 }
 
 #[test]
