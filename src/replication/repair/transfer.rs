@@ -218,7 +218,7 @@ impl SlotTransfer {
     fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
         // The next check finds what a periodic one has left.
         for part in pass.reap(&self.worker, waker).iter().filter(|part| !part.is_periodic()) {
-            self.repairs.transfers.end(part.node);
+            self.repairs.transfers.end(part.node, part.outcome);
             self.repairs.stale.end_sync(part.node, part.outcome, now);
         }
         if pass.is_over() {

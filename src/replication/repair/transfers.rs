@@ -31,9 +31,28 @@ struct TransferState {
     running: BTreeMap<NodeId, RunningTransfer>,
     /// How often the present ring change has repeated its `fill`. None while the ring is settled.
     repeats: Option<u32>,
-    /// The greatest progress of any transfer to each node in the last ring change.
+    /// The greatest progress of any transfer to each node in the present ring change.
     furthest: BTreeMap<NodeId, f64>,
     advances: u64,
+}
+
+impl TransferState {
+    /// The progress of a transfer. In a ring change, a retry stands still until it has caught up.
+    fn progress_of(&self, transfer: &RunningTransfer) -> TransferProgress {
+        let mut progress = transfer.shown();
+        if transfer.repeats.is_some()
+            && let Some(&furthest) = self.furthest.get(&progress.to)
+        {
+            progress.share_done = progress.share_done.max(furthest);
+        }
+        progress
+    }
+
+    fn forget_ring_change(&mut self) {
+        self.repeats = None;
+        self.furthest.clear();
+        self.running.retain(|_, transfer| !transfer.awaits_retry);
+    }
 }
 
 #[derive(Debug)]
@@ -41,6 +60,8 @@ struct RunningTransfer {
     progress: TransferProgress,
     /// The ring change's repeats when the transfer began.
     repeats: Option<u32>,
+    /// Its last attempt has failed, and the next has not begun.
+    awaits_retry: bool,
 }
 
 /// The part of a ring change's progress that is set aside for repeats of its `fill`. They have little
@@ -153,8 +174,15 @@ impl Transfers {
         self.state.locked().check_state
     }
 
-    pub(crate) fn end(&self, to: NodeId) {
-        self.state.locked().running.remove(&to);
+    /// Ends an attempt. In a ring change, one that has failed stays listed, or it would look finished.
+    pub(crate) fn end(&self, to: NodeId, outcome: TransferOutcome) {
+        let mut state = self.state.locked();
+        if outcome == TransferOutcome::Done || state.repeats.is_none() {
+            state.running.remove(&to);
+        } else if let Some(transfer) = state.running.get_mut(&to) {
+            transfer.awaits_retry = true;
+            transfer.progress.left_s = None;
+        }
     }
 
     /// Pauses all slot transfers. Messages in flight still arrive.
@@ -177,7 +205,8 @@ impl Transfers {
     /// The progress of each running transfer.
     #[must_use]
     pub fn progress(&self) -> Vec<TransferProgress> {
-        self.state.locked().running.values().map(RunningTransfer::shown).collect()
+        let state = self.state.locked();
+        state.running.values().map(|transfer| state.progress_of(transfer)).collect()
     }
 
     /// The current rate limit, if a transfer is running and a limit applies.
@@ -194,16 +223,17 @@ impl Transfers {
     pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
         let mut state = self.state.locked();
         let repeats = state.repeats;
-        state
-            .running
-            .extend(running.map(|progress| (progress.to, RunningTransfer { progress, repeats })));
+        for progress in running {
+            let transfer = RunningTransfer { progress, repeats, awaits_retry: false };
+            state.running.insert(progress.to, transfer);
+        }
     }
 
     /// Has the transfers that begin from now on count as the first `fill` of a ring change.
     pub fn begin_ring_change(&self) {
         let mut state = self.state.locked();
+        state.forget_ring_change();
         state.repeats = Some(0);
-        state.furthest.clear();
     }
 
     /// Has their progress go on from the end of the last `fill`, whose hand-over has failed.
@@ -213,7 +243,7 @@ impl Transfers {
 
     /// Has each new transfer count for itself again.
     pub fn end_ring_change(&self) {
-        self.state.locked().repeats = None;
+        self.state.locked().forget_ring_change();
     }
 
     /// Updates the progress of these transfers after a part of the memory was scanned.
@@ -355,5 +385,29 @@ mod tests {
         assert_eq!(run(), [0, 4950, 9900]);
         transfers.end_ring_change();
         assert_eq!(run(), [0, 5000, 10_000]);
+    }
+
+    #[test]
+    fn a_lost_transfer_neither_looks_finished_nor_starts_from_zero() {
+        let transfers = Transfers::default();
+        let to = NodeId(2);
+        let percent = || Some((transfers.progress().first()?.share_done * 100.0).ceil() as u64);
+        let attempt = |scanned, outcome| {
+            transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
+            let at_start = percent();
+            transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
+            transfers.end(to, outcome);
+            [at_start, percent()]
+        };
+        transfers.begin_ring_change();
+        assert_eq!(attempt(0.5, TransferOutcome::Lost), [Some(0), Some(50)]);
+        assert_eq!(attempt(0.25, TransferOutcome::Lost), [Some(50), Some(50)]);
+        assert_eq!(attempt(1.0, TransferOutcome::Done), [Some(50), None]);
+
+        transfers.begin_ring_change();
+        assert_eq!(attempt(0.25, TransferOutcome::Lost), [Some(0), Some(25)]);
+        transfers.end_ring_change();
+        assert_eq!(percent(), None, "the receiver may be gone for good");
+        assert_eq!(attempt(0.25, TransferOutcome::Lost), [Some(0), None]);
     }
 }
