@@ -5,8 +5,8 @@
 //! memcached. Only the log shows the current wall clock.
 
 use ringcached_protocol::item::Timestamp;
-use rustix::time::{ClockId, clock_gettime};
 use std::fmt;
+use std::mem::MaybeUninit;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,9 +15,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const START_UNIX_MS_MAX: u64 = 3_786_912_000_000;
 
 #[cfg(target_os = "linux")]
-const SINCE_BOOT: ClockId = ClockId::Boottime;
+const SINCE_BOOT: libc::clockid_t = libc::CLOCK_BOOTTIME;
 #[cfg(not(target_os = "linux"))]
-const SINCE_BOOT: ClockId = ClockId::Monotonic;
+const SINCE_BOOT: libc::clockid_t = libc::CLOCK_MONOTONIC;
 
 /// The time since boot and the wall clock, both read at the first use of this clock.
 static START: LazyLock<(Duration, u64)> =
@@ -120,7 +120,14 @@ pub(crate) fn wall_ms() -> u64 {
     since.as_millis() as u64
 }
 
+/// In a static program, rustix does not find the vDSO and makes a system call instead, which adds about
+/// a tenth to the cost of a request. The C library always finds it.
+#[allow(unsafe_code, reason = "the standard library has no clock that counts sleep")]
 fn since_boot() -> Duration {
-    let time = clock_gettime(SINCE_BOOT);
+    let mut time = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: The call only writes to the `timespec`, which consists of integers and is initialised.
+    let (status, time) =
+        unsafe { (libc::clock_gettime(SINCE_BOOT, time.as_mut_ptr()), time.assume_init()) };
+    assert_eq!(status, 0, "every supported system has this clock");
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
