@@ -1,8 +1,8 @@
 //! The owners of all slots, packed tightly.
 //!
 //! A lookup costs as much as loading its cell into the cache, so smaller cells are worth some extra
-//! instructions. With three copies on up to 1,024 nodes each owner takes ten bits, and a table of
-//! 2^16 slots takes 256 KiB.
+//! instructions. With two copies on up to 256 nodes each owner takes one byte, and a table of 2^16
+//! slots takes 128 KiB.
 
 use super::owners::Owners;
 use crate::owners::COPIES_MAX;
@@ -54,51 +54,47 @@ impl SlotDraft {
 
 /// One word per slot, each with the same number of owners. Clones are cheap and share the words,
 /// which never change.
-#[derive(Clone, Debug)]
+///
+/// The words are in the narrowest list that fits them, and the other two lists are empty. Unlike an
+/// enum, that lets a lookup find the list with the bounds check that it needs anyway.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Cells {
-    words: SlotWords,
-    /// Bits per owner.
-    bits: u8,
+    /// Up to two owners of 8 bits.
+    narrow: Arc<[u16]>,
+    /// Up to three owners of 10 bits.
+    medium: Arc<[u32]>,
+    /// Up to four owners of 16 bits.
+    wide: Arc<[u64]>,
     copies: u8,
 }
-
-#[derive(Clone, Debug)]
-enum SlotWords {
-    Narrow(Arc<[u32]>),
-    Wide(Arc<[u64]>),
-}
-
-/// Bits per owner in a wide word.
-const WIDE_BITS: u8 = 16;
 
 impl Cells {
     /// Packs the owners of all slots, `copies` for each, in slot order.
     pub(super) fn new(nodes: usize, copies: u8, drafts: impl Iterator<Item = SlotDraft>) -> Self {
-        let bits = narrow_bits(copies);
-        if nodes <= 1 << bits {
-            let words = SlotWords::Narrow(drafts.map(|draft| draft.word(bits) as u32).collect());
-            Self { words, bits, copies }
-        } else {
-            let words = SlotWords::Wide(drafts.map(|draft| draft.word(WIDE_BITS)).collect());
-            Self { words, bits: WIDE_BITS, copies }
+        let mut cells = Self { copies, ..Self::default() };
+        match (copies, nodes) {
+            (..=2, ..=256) => cells.narrow = drafts.map(|draft| draft.word(8) as u16).collect(),
+            (..=3, ..=1024) => cells.medium = drafts.map(|draft| draft.word(10) as u32).collect(),
+            _ => cells.wide = drafts.map(|draft| draft.word(16)).collect(),
         }
+        cells
     }
 
     /// The owners of one slot.
     #[inline]
     pub(super) fn at(&self, slot: usize) -> Owners {
-        let word = match &self.words {
-            SlotWords::Narrow(words) => u64::from(words[slot]),
-            SlotWords::Wide(words) => words[slot],
+        let word = if let Some(&word) = self.narrow.get(slot) {
+            widen(word.into(), 8)
+        } else if let Some(&word) = self.medium.get(slot) {
+            widen(word.into(), 10)
+        } else {
+            self.wide[slot]
         };
-        Owners::new(word, self.bits, self.copies)
+        Owners::new(word, self.copies)
     }
 
     pub(super) fn len(&self) -> usize {
-        match &self.words {
-            SlotWords::Narrow(words) => words.len(),
-            SlotWords::Wide(words) => words.len(),
-        }
+        self.narrow.len() + self.medium.len() + self.wide.len()
     }
 
     /// The owners of all slots, in order.
@@ -107,20 +103,15 @@ impl Cells {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        match &self.words {
-            SlotWords::Narrow(words) => size_of_val(&**words),
-            SlotWords::Wide(words) => size_of_val(&**words),
-        }
+        size_of_val(&*self.narrow) + size_of_val(&*self.medium) + size_of_val(&*self.wide)
     }
 }
 
-/// Bits per owner if all copies share a word of 32 bits.
-fn narrow_bits(copies: u8) -> u8 {
-    match copies {
-        1 | 2 => 16,
-        3 => 10,
-        _ => 8,
-    }
+/// Spreads up to three owners of `bits` bits over 16 bits each.
+#[inline]
+fn widen(word: u64, bits: u32) -> u64 {
+    let owner = |rank: u32| (word >> (rank * bits) & ((1 << bits) - 1)) << (rank * u16::BITS);
+    owner(0) | owner(1) | owner(2)
 }
 
 #[cfg(test)]
@@ -131,7 +122,8 @@ mod tests {
     fn packing_keeps_every_owner() {
         for (nodes, owners) in [
             (1, vec![0]),
-            (9, vec![8, 0]),
+            (256, vec![255, 254]),
+            (257, vec![256, 255]),
             (1024, vec![1023, 0, 511]),
             (1025, vec![1024, 1023, 0]),
             (256, vec![255, 0, 254, 1]),
@@ -151,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn small_rings_take_half() {
+    fn small_rings_take_small_cells() {
         let bytes =
             |nodes, copies| Cells::new(nodes, copies, [SlotDraft::EMPTY; 8].into_iter()).bytes();
+        assert_eq!(bytes(256, 2), 16);
+        assert_eq!(bytes(257, 2), 32);
         assert_eq!(bytes(1024, 3), 32);
         assert_eq!(bytes(1025, 3), 64);
-        assert_eq!(bytes(65_535, 2), 32);
-        assert_eq!(bytes(256, 4), 32);
-        assert_eq!(bytes(257, 4), 64);
+        assert_eq!(bytes(4, 4), 64);
     }
 }

@@ -11,22 +11,20 @@ pub const NODES_MAX: usize = u16::MAX as usize;
 ///
 /// They stay packed until they are read, because most callers only need to know whether a node is
 /// the primary.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Owners {
-    /// The primary is in the lowest bits, the next owner above it.
+    /// The primary is in the lowest 16 bits, the next owner above it. Unused bits are zero.
     word: u64,
-    /// Bits per owner.
-    bits: u8,
     len: u8,
 }
 
 impl Owners {
     /// No owners: a placeholder, which no lookup returns.
-    pub const NONE: Self = Self { word: 0, bits: 0, len: 0 };
+    pub const NONE: Self = Self { word: 0, len: 0 };
 
     #[inline]
-    pub(super) fn new(word: u64, bits: u8, len: u8) -> Self {
-        Self { word, bits, len }
+    pub(super) fn new(word: u64, len: u8) -> Self {
+        Self { word, len }
     }
 
     /// Packs these nodes in the given order. Nodes beyond the greatest number of copies are
@@ -34,10 +32,9 @@ impl Owners {
     #[must_use]
     pub fn of(nodes: impl IntoIterator<Item = u16>) -> Self {
         let nodes = nodes.into_iter().take(usize::from(COPIES_MAX));
-        nodes.fold(Self { bits: u16::BITS as u8, ..Self::NONE }, |owners, node| Self {
-            word: owners.word | u64::from(node) << (owners.len * owners.bits),
+        nodes.fold(Self::NONE, |owners, node| Self {
+            word: owners.word | u64::from(node) << (u32::from(owners.len) * u16::BITS),
             len: owners.len + 1,
-            ..owners
         })
     }
 
@@ -45,7 +42,7 @@ impl Owners {
     #[inline]
     #[must_use]
     pub fn primary(self) -> u16 {
-        (self.word & self.mask()) as u16
+        self.word as u16
     }
 
     /// Number of owners: the layout's copies, or the number of nodes if that is smaller.
@@ -75,12 +72,6 @@ impl Owners {
     pub fn contains(self, node: u16) -> bool {
         self.iter().any(|owner| owner == node)
     }
-
-    /// The bits of the lowest owner.
-    #[inline]
-    fn mask(self) -> u64 {
-        (1 << self.bits) - 1
-    }
 }
 
 impl IntoIterator for Owners {
@@ -105,7 +96,7 @@ impl Iterator for OwnersIter {
         let Self(rest) = self;
         let next = rest.primary();
         rest.len = rest.len.checked_sub(1)?;
-        rest.word >>= rest.bits;
+        rest.word >>= u16::BITS;
         Some(next)
     }
 
@@ -116,15 +107,6 @@ impl Iterator for OwnersIter {
 }
 
 impl ExactSizeIterator for OwnersIter {}
-
-/// Compares the owners and their order, however they are packed.
-impl PartialEq for Owners {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Owners {}
 
 impl std::fmt::Debug for Owners {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

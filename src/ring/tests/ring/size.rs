@@ -73,7 +73,7 @@ fn memory_use_is_dominated_by_the_slot_table() {
         ring(&Layout { slot_bits, copies, ..Layout::default() }, &uniform(0..10)).bytes()
     };
     assert!((4 << 16..(4 << 16) + 1000).contains(&bytes(16, 3)), "{}", bytes(16, 3));
-    assert!((4 << 18..(4 << 18) + 1000).contains(&bytes(18, 2)), "{}", bytes(18, 2));
+    assert!((2 << 18..(2 << 18) + 1000).contains(&bytes(18, 2)), "{}", bytes(18, 2));
 }
 
 #[test]
