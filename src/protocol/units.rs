@@ -37,7 +37,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     scaled(number, 1 << power)
 }
 
-/// Parses the allowed excess of a node's load over its fair share: `5%`, `2.5%` or `none`.
+/// Parses the allowed deviation of a node's load from its fair share: `5%`, `2.5%` or `none`.
 pub fn bound(text: &str) -> Result<Bound, String> {
     match split(text) {
         ("", "none") => Ok(Bound::Unlimited),

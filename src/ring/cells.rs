@@ -28,6 +28,10 @@ impl SlotDraft {
         self.0[rank as usize] = node;
     }
 
+    pub(super) fn at(self, rank: u8) -> u16 {
+        self.0[rank as usize]
+    }
+
     /// The owners found so far, primary first.
     pub(super) fn iter(self) -> impl Iterator<Item = u16> {
         self.0.into_iter().take_while(|&owner| owner != NO_OWNER)

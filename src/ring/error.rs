@@ -2,13 +2,13 @@
 
 use super::NodeId;
 use crate::layout::{BOUND_PERMILLE_MAX, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
-use crate::node::WEIGHT_MAX;
+use crate::node::{TOTAL_WEIGHT_MAX, WEIGHT_MAX};
 use crate::owners::{COPIES_MAX, NODES_MAX};
-use crate::points::POINTS_MAX;
 use std::fmt;
 
 /// A ring could not be built or compared, because the input is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum RingError {
     /// There are no nodes.
     NoNodes,
@@ -18,8 +18,8 @@ pub enum RingError {
     DuplicateNode(NodeId),
     /// A node's weight is zero or too large.
     Weight(NodeId, u32),
-    /// Weights and virtual nodes would give so many points that sorting them takes gigabytes.
-    TooManyPoints(u64),
+    /// The weights of all nodes add up to too much.
+    TotalWeight(u64),
     /// The number of virtual nodes per unit of weight is out of range.
     Vnodes(u32),
     /// The number of slots is out of range; it is given as a power of two.
@@ -45,11 +45,9 @@ impl fmt::Display for RingError {
             Self::Weight(id, weight) => {
                 write!(f, "node {id} has weight {weight}: it must be 1 to {WEIGHT_MAX}")
             }
-            Self::TooManyPoints(points) => write!(
-                f,
-                "{points} virtual nodes in all: a ring holds at most {POINTS_MAX}; \
-                 lower the weights or the virtual nodes per weight"
-            ),
+            Self::TotalWeight(weight) => {
+                write!(f, "the weights add up to {weight}: the limit is {TOTAL_WEIGHT_MAX}")
+            }
             Self::Vnodes(vnodes) => {
                 write!(f, "{vnodes} virtual nodes per weight: it must be 1 to {VNODES_MAX}")
             }
@@ -61,7 +59,7 @@ impl fmt::Display for RingError {
             }
             Self::Bound(permille) => write!(
                 f,
-                "a bound of {permille} thousandths above the fair share: \
+                "a bound of {permille} thousandths of the fair share: \
                  it must be 0 to {BOUND_PERMILLE_MAX}"
             ),
             Self::MissingNode(id) => write!(f, "node {id} is on the ring but not in the list"),

@@ -3,8 +3,8 @@
 use super::RingError;
 use crate::owners::COPIES_MAX;
 
-/// Maximum virtual nodes per unit of weight. Balance stops improving at about 4096, and the limit
-/// leaves room to measure that.
+/// Maximum virtual nodes per unit of weight. Once a ring has several for each slot, more make no
+/// difference.
 pub const VNODES_MAX: u32 = 1 << 14;
 
 /// Minimum slots of a ring, as a power of two.
@@ -18,10 +18,11 @@ pub const SLOT_BITS_MAX: u8 = 20;
 /// bound is as good as none.
 pub const BOUND_PERMILLE_MAX: u32 = 9000;
 
-/// How far a node may be filled above its fair share before the placement skips it.
+/// How far a node's load may be from its fair share, in either direction. It applies both to the
+/// primaries and to all copies. A tighter bound moves more keys when the nodes change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Bound {
-    /// Thousandths above the fair share.
+    /// Thousandths of the fair share, or one slot if that is more.
     Permille(u32),
     /// No bound, as in a plain virtual-node ring: the next nodes clockwise own the slot.
     Unlimited,
@@ -51,16 +52,16 @@ pub struct Layout {
     pub slot_bits: u8,
     /// Virtual nodes per unit of weight.
     pub vnodes: u32,
-    /// How far a node may be filled above its fair share.
+    /// How far a node's load may be from its fair share.
     pub bound: Bound,
     /// Owners per slot, if there are enough nodes.
     pub copies: u8,
 }
 
 impl Default for Layout {
-    /// The values chosen by the measurements in `docs/ring-benchmark.md`.
+    /// The values chosen by the measurements in decision 2.
     fn default() -> Self {
-        Self { seed: 0, slot_bits: 16, vnodes: 2048, bound: Bound::Permille(50), copies: 2 }
+        Self { seed: 0, slot_bits: 16, vnodes: 8192, bound: Bound::Permille(12), copies: 2 }
     }
 }
 

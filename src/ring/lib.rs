@@ -26,37 +26,37 @@
 //! # How it works
 //!
 //! The hash of a key selects a slot, and the slot's cell lists its owners. The cells are filled once,
-//! from the points of the virtual nodes, by a clockwise walk with bounded load:
+//! with each slot's successors among the virtual nodes. A few slots then change hands, so that every
+//! node is within the [`Bound`] of its fair share:
 //!
 //! ```text
-//! Layout, [Node] -> points, shares and caps -> circle, walk, seating -> cells -> Ring
-//!                                                          key -> hash -> slot -> Owners
+//! Layout, [Node] -> points and shares -> successors -> levelling -> cells -> Ring
+//!                                                    key -> hash -> slot -> Owners
 //! ```
 
 pub mod analysis;
 mod batch;
 mod cells;
-mod circle;
 mod diff;
 mod error;
 mod hash;
 mod layout;
+mod levelling;
 mod node;
 mod owners;
+mod placement;
 mod points;
-mod seating;
+mod replacement;
 mod share;
 mod table;
-mod walk;
 
 pub use batch::{Batch, KeyOwners};
 pub use diff::{Change, Diff, Move};
 pub use error::RingError;
 pub use hash::KeyHash;
 pub use layout::{BOUND_PERMILLE_MAX, Bound, Layout, SLOT_BITS_MAX, SLOT_BITS_MIN, VNODES_MAX};
-pub use node::{Node, NodeId, WEIGHT_MAX, ZoneId};
+pub use node::{Node, NodeId, TOTAL_WEIGHT_MAX, WEIGHT_MAX, ZoneId};
 pub use owners::{COPIES_MAX, NODES_MAX, Owners, OwnersIter};
-pub use points::POINTS_MAX;
 pub use table::Table;
 
 use cells::{Cells, SlotDraft};
@@ -80,9 +80,9 @@ impl Ring {
     /// Fails if the layout or the nodes are invalid.
     pub fn new(layout: &Layout, nodes: &[Node]) -> Result<Self, RingError> {
         layout.check()?;
-        let nodes = checked(layout, nodes)?;
+        let nodes = checked(nodes)?;
         let copies = layout.copies.min(nodes.len().try_into().unwrap_or(u8::MAX));
-        let drafts = walk::fill(layout, &nodes, copies);
+        let drafts = placement::place(layout, &nodes, copies);
         let cells = Cells::new(nodes.len(), copies, drafts.into_iter());
         let fingerprint = fingerprint(layout, &nodes, &cells);
         let table = Table::new(layout.seed, layout.slot_bits, cells);
@@ -218,7 +218,7 @@ impl Ring {
 }
 
 /// Sorts the nodes by identity and checks them.
-fn checked(layout: &Layout, nodes: &[Node]) -> Result<Box<[Node]>, RingError> {
+fn checked(nodes: &[Node]) -> Result<Box<[Node]>, RingError> {
     if nodes.is_empty() {
         return Err(RingError::NoNodes);
     }
@@ -234,10 +234,10 @@ fn checked(layout: &Layout, nodes: &[Node]) -> Result<Box<[Node]>, RingError> {
         return Err(RingError::Weight(node.id, node.weight));
     }
     let weight: u64 = nodes.iter().map(|node| u64::from(node.weight)).sum();
-    match weight * u64::from(layout.vnodes) {
-        points if points > POINTS_MAX => Err(RingError::TooManyPoints(points)),
-        _ => Ok(nodes),
+    if weight > TOTAL_WEIGHT_MAX {
+        return Err(RingError::TotalWeight(weight));
     }
+    Ok(nodes)
 }
 
 fn fingerprint(layout: &Layout, nodes: &[Node], cells: &Cells) -> u64 {

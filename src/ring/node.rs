@@ -8,6 +8,10 @@ use xxhash_rust::xxh3::xxh3_64;
 /// each unit of weight costs virtual nodes.
 pub const WEIGHT_MAX: u32 = 1000;
 
+/// Maximum weight of all nodes together. Each unit takes 32 bytes while the ring is built, and even
+/// the largest table has only one slot for each of this many.
+pub const TOTAL_WEIGHT_MAX: u64 = 1 << 20;
+
 /// The identity of a node, equal on all machines and after every restart. A [`Ring`] sorts its
 /// nodes by it.
 ///

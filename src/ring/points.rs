@@ -1,75 +1,90 @@
 //! The points of all virtual nodes on the hash circle.
+//!
+//! A hash chooses the slot that a point lies in. Its place within that slot is not random: the
+//! first point of a node lies near the start of its slot, the second a little further into its own,
+//! and so on in equal steps. That has two benefits:
+//!
+//! - Where several points share a slot, the earliest wins. Every node has equally many early points,
+//!   which halves the variance of the load.
+//! - The points come in the order of their distance from the start of a slot, so they are neither
+//!   stored nor sorted, and those that cannot win a slot are never computed.
 
-use super::Node;
+use super::{Layout, Node};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Maximum points on one ring. Building a ring sorts them, and 2^26 points take 512 MiB. That is
-/// 32,768 nodes of weight 1 with 2048 virtual nodes each; more nodes need fewer virtual nodes.
-pub const POINTS_MAX: u64 = 1 << 26;
+/// All points of a ring.
+pub(super) struct Points<'a> {
+    layout: &'a Layout,
+    /// Sorted by hash, which orders the points that have the same number and slot.
+    units: Vec<Unit>,
+}
 
-/// Upper bits of a point that are its position; the other bits are the index of its node.
-const POSITION_BITS: u32 = 48;
+/// One unit of a node's weight, which has [`Layout::vnodes`] points.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Unit {
+    hash: u64,
+    node: u16,
+}
 
-/// All points of a ring in clockwise order.
-///
-/// A point is one word: its position in the upper 48 bits, the index of its node in the lower 16.
-/// Sorting therefore moves half as many bytes as with pairs, and the walk reads one word per step.
-/// Two points with equal positions are ordered by their nodes.
-pub(super) struct Points(Vec<u64>);
-
-impl Points {
-    /// Computes `vnodes` points per unit of weight for every node.
-    pub(super) fn new(seed: u64, vnodes: u32, nodes: &[Node]) -> Self {
-        let count = nodes.iter().map(|node| (node.weight * vnodes) as usize).sum();
-        let mut points = Vec::with_capacity(count);
-        for (index, node) in nodes.iter().enumerate() {
-            let owner = index as u64;
-            points.extend(
-                (0..node.weight * vnodes).map(|vnode| point(seed, node, vnode) & !0xffff | owner),
-            );
+impl<'a> Points<'a> {
+    pub(super) fn new(layout: &'a Layout, nodes: &[Node]) -> Self {
+        let mut units = Vec::new();
+        for (node, index) in nodes.iter().zip(0..) {
+            units.extend(unit_hashes(layout.seed, node).map(|hash| Unit { hash, node: index }));
         }
-        points.sort_unstable();
-        Self(points)
+        units.sort_unstable();
+        Self { layout, units }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// The node that a point belongs to, and the clockwise distance from `position` to the point.
-    pub(super) fn at(&self, place: usize, position: u64) -> (u16, u64) {
-        let point = self.0[place];
-        let owner = (point & 0xffff) as u16;
-        let distance = (point >> 16).wrapping_sub(position) & ((1 << POSITION_BITS) - 1);
-        (owner, distance)
-    }
-
-    /// For each slot, the index of the first point at or after its start. It takes one pass over
-    /// slots and points.
-    pub(super) fn starts(&self, slot_bits: u8) -> Vec<u32> {
-        let mut place = 0;
-        (0..1_u32 << slot_bits)
-            .map(|slot| {
-                let position = slot_position(slot, slot_bits);
-                while place < self.0.len() && self.0[place] >> 16 < position {
-                    place += 1;
+    /// Offers slots to nodes, in the order of the clockwise distance from the slot to a point of the
+    /// node. So each slot meets its successors in turn, and each node gets its nearest slots first.
+    ///
+    /// It returns when every node has had enough.
+    pub(super) fn sweep(&self, takers: &mut impl Takers) {
+        let slots = self.layout.slots();
+        let mut units = self.units.clone();
+        for distance in 0..slots {
+            for number in 0..self.layout.vnodes {
+                if number % POINTS_BETWEEN_CHECKS == 0 {
+                    units.retain(|unit| takers.wants_more(unit.node));
+                    if units.is_empty() {
+                        return;
+                    }
                 }
-                (place % self.0.len()) as u32
-            })
-            .collect()
+                for unit in &units {
+                    let slot = self.slot(unit.hash, number).wrapping_sub(distance) & (slots - 1);
+                    takers.offer(unit.node, slot as usize);
+                }
+            }
+        }
+    }
+
+    /// The slot that a point lies in.
+    #[inline]
+    fn slot(&self, unit_hash: u64, number: u32) -> u32 {
+        (xxh3_64_with_seed(&number.to_le_bytes(), unit_hash) >> (64 - self.layout.slot_bits)) as u32
     }
 }
 
-/// The start of a slot, on the scale of the points.
-pub(super) fn slot_position(slot: u32, slot_bits: u8) -> u64 {
-    u64::from(slot) << (POSITION_BITS - u32::from(slot_bits))
+/// Asking whether a node wants more costs more than an offer that it declines. The number has no
+/// effect on the result.
+const POINTS_BETWEEN_CHECKS: u32 = 32;
+
+/// Decides which slots the nodes take during a [sweep](Points::sweep).
+pub(super) trait Takers {
+    /// Whether the node might take another slot. Once this is false, it must stay false.
+    fn wants_more(&self, node: u16) -> bool;
+
+    /// Offers a slot to a node. Offers can repeat, and a few can come after it has had enough.
+    fn offer(&mut self, node: u16, slot: usize);
 }
 
-/// The hash of one virtual node. Identity and index always take twelve bytes, so no two pairs are
-/// hashed from equal bytes.
-fn point(seed: u64, node: &Node, vnode: u32) -> u64 {
-    let mut bytes = [0; 12];
-    bytes[..8].copy_from_slice(&node.id.0.to_le_bytes());
-    bytes[8..].copy_from_slice(&vnode.to_le_bytes());
-    xxh3_64_with_seed(&bytes, seed)
+/// One hash for each unit of a node's weight.
+fn unit_hashes(seed: u64, node: &Node) -> impl Iterator<Item = u64> {
+    (0..node.weight).map(move |unit| {
+        let mut bytes = [0; 12];
+        bytes[..8].copy_from_slice(&node.id.0.to_le_bytes());
+        bytes[8..].copy_from_slice(&unit.to_le_bytes());
+        xxh3_64_with_seed(&bytes, seed)
+    })
 }

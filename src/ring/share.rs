@@ -1,4 +1,4 @@
-//! The fair share of each node, and the caps that limit how far the placement may exceed it.
+//! The fair share of each node, and the band around it that the node's load must stay in.
 //!
 //! All calculations use integers. Two machines that round a floating-point number differently would
 //! compute different rings.
@@ -43,81 +43,10 @@ impl Shares {
     }
 }
 
-/// The nodes and zones that should own a copy of every slot, or nearly every slot.
-///
-/// Suppose every slot took the nearest nodes. With one rank left, two needed nodes could still be
-/// missing, while other nodes get too many slots. A slot therefore stops choosing freely when it
-/// lacks as many needed nodes as it has ranks left.
-pub(super) struct Needed {
-    nodes: Vec<bool>,
-    /// Copies that each zone needs; zero for zones that are not needed.
-    zones: Vec<u8>,
-}
-
-/// The nodes that a slot may choose from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Choice {
-    AnyNode,
-    NeededZones,
-    NeededNodes,
-}
-
-impl Needed {
-    /// Finds the nodes and zones that reach a copy of every slot with `permille` thousandths above
-    /// their share.
-    pub(super) fn new(zones: &Zones, shares: &Shares, copies: u8, permille: u32) -> Self {
-        let whole = |share: u64, most: u64| {
-            u128::from(share) * u128::from(1000 + permille) >= u128::from(most) * 1000
-        };
-        let limits = zones.limits(copies).into_iter().zip(zones.shares(copies));
-        let zones = limits
-            .map(|((_, most), share)| if whole(share, most) { (most / WHOLE) as u8 } else { 0 });
-        let nodes = shares.copies.iter().map(|&share| whole(share, WHOLE));
-        Self { nodes: unless_all(nodes.collect(), false), zones: unless_all(zones.collect(), 0) }
-    }
-
-    /// Whether every slot may choose any node.
-    pub(super) fn is_empty(&self) -> bool {
-        !self.nodes.contains(&true) && self.zones.iter().all(|&copies| copies == 0)
-    }
-
-    /// The nodes that a slot with these owners may choose from, if `ranks_left` owners are still
-    /// missing.
-    pub(super) fn choice(&self, zones: &Zones, owners: SlotDraft, ranks_left: usize) -> Choice {
-        let zone = |node: u16| zones.of_node[node as usize] as usize;
-        let held = |wanted| owners.iter().filter(|&owner| zone(owner) == wanted).count();
-        let all = (0..).zip(&self.nodes).filter(|&(_, &needed)| needed).map(|(node, _)| node);
-        let lacking = all.filter(|&node| !owners.contains(node));
-        let (inside, outside): (Vec<u16>, Vec<u16>) =
-            lacking.partition(|&node| self.zones[zone(node)] > 0);
-        let zones = self.zones.iter().enumerate();
-        let places = zones.map(|(zone, &copies)| (copies as usize).saturating_sub(held(zone)));
-        match () {
-            () if inside.len() + outside.len() >= ranks_left => Choice::NeededNodes,
-            () if outside.len() + places.sum::<usize>() >= ranks_left => Choice::NeededZones,
-            () => Choice::AnyNode,
-        }
-    }
-
-    /// Whether the choice includes a node.
-    pub(super) fn allows(&self, choice: Choice, node: u16, zone: u16) -> bool {
-        match choice {
-            Choice::AnyNode => true,
-            Choice::NeededNodes => self.nodes[node as usize],
-            Choice::NeededZones => self.nodes[node as usize] || self.zones[zone as usize] > 0,
-        }
-    }
-}
-
-/// If all are needed, the restriction has no effect, so none is marked.
-fn unless_all<T: Copy + PartialEq>(needed: Vec<T>, none: T) -> Vec<T> {
-    if needed.contains(&none) { needed } else { vec![none; needed.len()] }
-}
-
 /// The zones of a ring, numbered from zero.
 pub(super) struct Zones {
     /// The zone of each node.
-    pub(super) of_node: Vec<u16>,
+    of_node: Vec<u16>,
     weights: Vec<u64>,
     sizes: Vec<u64>,
 }
@@ -136,6 +65,20 @@ impl Zones {
             sizes[zone as usize] += 1;
         }
         Self { of_node, weights, sizes }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.sizes.len()
+    }
+
+    /// The number of a node's zone.
+    pub(super) fn of(&self, node: u16) -> usize {
+        self.of_node[node as usize].into()
+    }
+
+    /// How many of a slot's owners are in the same zone as `node`.
+    pub(super) fn copies_beside(&self, node: u16, owners: SlotDraft) -> u8 {
+        owners.iter().filter(|&owner| self.of(owner) == self.of(node)).count() as u8
     }
 
     /// Copies of a slot that one zone may hold after the copy of this rank is placed. Copies are
@@ -187,27 +130,32 @@ fn divide(total: u64, weights: &[u64], limits: &[(u64, u64)]) -> Vec<u64> {
     parts(low).collect()
 }
 
-/// The most slots that each node may hold, given its share of [`WHOLE`].
-///
-/// A cap is the load bound rounded down, or one less. A hash of the identity decides which nodes
-/// get one less. Otherwise all caps would fall by one slot at the same node count, and that one
-/// join would move slots everywhere.
-///
-/// If the bound leaves less than one slot of room, the cap is still the next whole slot above the
-/// fair share. Without any room the last slots would never find an owner.
-pub(super) fn caps(layout: &Layout, nodes: &[Node], shares: &[u64]) -> Vec<u32> {
-    let slots = u128::from(layout.slots());
-    let whole = u128::from(WHOLE);
-    let Bound::Permille(permille) = layout.bound else {
-        return vec![layout.slots(); nodes.len()];
-    };
-    let cap = |node: &Node, share: u64| {
-        let fair = u128::from(share) * slots;
-        let bounded = fair * u128::from(1000 + permille) / 1000;
-        let cut = whole - stagger(layout.seed, node);
-        (bounded.saturating_sub(cut) / whole).max(fair / whole + 1).min(slots) as u32
-    };
-    nodes.iter().zip(shares).map(|(node, &share)| cap(node, share)).collect()
+/// The fewest and the most slots that each node may own.
+pub(super) struct Band {
+    pub(super) floors: Vec<u32>,
+    pub(super) ceilings: Vec<u32>,
+}
+
+impl Band {
+    /// The band around these shares, or `None` if the layout has no bound.
+    ///
+    /// Each node's band is narrowed by its own fraction of a slot. Otherwise all limits would fall
+    /// by one slot at the same node count, and that one join would move slots everywhere. However
+    /// tight the bound is, the band includes the whole numbers on both sides of the fair share.
+    pub(super) fn new(layout: &Layout, nodes: &[Node], shares: &[u64]) -> Option<Self> {
+        let Bound::Permille(permille) = layout.bound else { return None };
+        let whole = u128::from(WHOLE);
+        let limits = |(node, &share): (&Node, &u64)| {
+            let fair = u128::from(share) * u128::from(layout.slots());
+            let margin = fair * u128::from(permille) / 1000;
+            let margin = margin.saturating_sub(stagger(layout.seed, node));
+            let floor = fair.saturating_sub(margin).div_ceil(whole).min(fair / whole);
+            let ceiling = ((fair + margin) / whole).max(fair / whole + 1);
+            (floor as u32, ceiling as u32)
+        };
+        let (floors, ceilings) = nodes.iter().zip(shares).map(limits).unzip();
+        Some(Self { floors, ceilings })
+    }
 }
 
 /// A fixed pseudo-random fraction of a slot for each node, in units of [`WHOLE`].

@@ -309,8 +309,8 @@ mod show {
             "3 zones",
             "copies 3",
             "slots 65,536",
-            "vnodes 2,048 per weight",
-            "bound 5%",
+            "vnodes 8,192 per weight",
+            "bound 1.2%",
         ];
         assert_eq!(parts[1..7], expected);
         let columns: Vec<&str> = lines[3].split_whitespace().collect();
@@ -340,7 +340,7 @@ mod show {
         assert_eq!(sum("primaries_slots"), 1024);
         assert_eq!(sum("copies_slots"), 3 * 1024);
         let layout = serde_json::json!(
-            {"copies": 3, "slots": 1024, "vnodes": 2048, "bound": 0.05, "seed": 0}
+            {"copies": 3, "slots": 1024, "vnodes": 8192, "bound": 0.012, "seed": 0}
         );
         assert_eq!(shown["layout"], layout);
         let ratios = nodes.iter().map(|node| node["primaries_ratio"].as_f64().unwrap());

@@ -1,7 +1,6 @@
 //! `build`, `diff` and `plan`: the cost of a ring change before any data moves.
 
 use crate::clusters::Size;
-use crate::keys::{Runs, each, hash_only};
 use criterion::{BenchmarkId, Criterion};
 use ringcached_cluster::{SlotSource, TransferPlan};
 use ringcached_ring::{Diff, Ring};
@@ -12,10 +11,7 @@ fn sizes() -> [Size; 4] {
     [(10, 16), (100, 16), (1000, 16), (1000, 20)].map(|(nodes, bits)| Size::new(nodes, bits))
 }
 
-/// Bytes that are hashed for a virtual node: a node id and a number.
-const POINT_BYTES: usize = 12;
-
-/// Building a ring, next to hashing its virtual nodes, which is the minimum for any build.
+/// Building a ring.
 ///
 /// The printed size is exact: a ring consists of its nodes and its cells. The peak memory during a
 /// build is not measured, because a counting allocator needs unsafe code, which this package does
@@ -24,11 +20,6 @@ pub(crate) fn build(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("build");
     group.sample_size(10);
     for size in sizes() {
-        let mut points = Runs::new(size.vnodes as usize, POINT_BYTES);
-        group.bench_function(BenchmarkId::new("hash_only", size), |bencher| {
-            let mut hash = hash_only();
-            bencher.iter(|| (0..size.nodes).for_each(|_| each(points.next_run(), &mut hash)));
-        });
         let layout = size.layout();
         let nodes = size.nodes();
         group.bench_function(BenchmarkId::new("ring", size), |bencher| {

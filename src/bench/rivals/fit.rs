@@ -1,7 +1,7 @@
 //! Checks of what an algorithm supports. Each check returns the first violation.
 
 use crate::placement::Setup;
-use ringcached_ring::{NODES_MAX, POINTS_MAX, WEIGHT_MAX};
+use ringcached_ring::{NODES_MAX, WEIGHT_MAX};
 use std::collections::HashSet;
 
 /// Checks what every algorithm needs: at least one node, no more than an index can name, no
@@ -44,6 +44,9 @@ pub(super) fn numbered(setup: &Setup) -> Result<u16, String> {
     unweighted(setup)?;
     Ok(setup.nodes.len() as u16)
 }
+
+/// The most virtual nodes of a rival. At eight bytes each, they take 512 MiB.
+const POINTS_MAX: u64 = 1 << 26;
 
 /// Checks like [`nodes`], and that the virtual nodes fit in memory, with `per_weight` of them for
 /// each unit of weight.

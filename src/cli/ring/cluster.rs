@@ -65,10 +65,10 @@ struct PlannedClusterArgs {
     /// Number of slots, a power of two [default: depends on --nodes; 65536 for a file]
     #[arg(long = "slots", value_name = "N", value_parser = units::slot_bits)]
     slot_bits: Option<u8>,
-    /// Virtual nodes for each unit of weight [default: 2048]
+    /// Virtual nodes for each unit of weight [default: 8192]
     #[arg(long, value_name = "N")]
     vnodes: Option<u32>,
-    /// How far a node's load may exceed its fair share [default: 5%]
+    /// How far a node's load may be from its fair share [default: 1.2%]
     #[arg(long, value_name = "PERCENT|none", value_parser = units::bound)]
     bound: Option<Bound>,
     /// Hash seed [default: 0]
@@ -240,7 +240,7 @@ pub(crate) struct Constants {
     copies: u8,
     slots: u32,
     vnodes: u32,
-    /// The allowed excess over the fair share, as a fraction of it; null without a bound.
+    /// The allowed deviation from the fair share, as a fraction of it; null without a bound.
     bound: Option<f64>,
     seed: u64,
 }

@@ -36,7 +36,8 @@ prop_compose! {
         vnodes in 8_u32..=128,
         bound in prop_oneof![
             1 => Just(Bound::Unlimited),
-            4 => (20_u32..=200).prop_map(Bound::Permille),
+            2 => (0_u32..=20).prop_map(Bound::Permille),
+            2 => (20_u32..=200).prop_map(Bound::Permille),
         ],
         copies in 1_u8..=4,
     ) -> Layout {
@@ -53,24 +54,4 @@ pub(crate) fn nodes() -> impl Strategy<Value = Vec<Node>> {
             nodes.into_iter().map(node).collect()
         })
     })
-}
-
-prop_compose! {
-    /// A realistic cluster: at least a dozen nodes of up to four sizes, in one zone or in more
-    /// zones than a slot has copies.
-    ///
-    /// If a node or a zone belongs to nearly every slot, the others have little room. Then a slot
-    /// may find none of them free, and is given to the next node above its bound.
-    pub(crate) fn realistic_nodes()(
-        ids in proptest::collection::btree_set(any::<u64>(), 12..60),
-        zones in prop_oneof![Just(1_u64), 6_u64..=9],
-        weights in proptest::collection::vec(1_u32..=4, 1..8),
-    ) -> Vec<Node> {
-        let node = |(place, id): (usize, u64)| Node {
-            id: NodeId(id),
-            zone: ZoneId(place as u64 % zones),
-            weight: weights[place % weights.len()],
-        };
-        ids.into_iter().enumerate().map(node).collect()
-    }
 }

@@ -36,13 +36,13 @@ fn too_many_nodes_are_rejected() {
 }
 
 #[test]
-fn too_many_points_are_rejected() {
-    let mut nodes = uniform(0..80);
+fn too_much_weight_is_rejected() {
+    let mut nodes = uniform(0..1049);
     for node in &mut nodes {
         node.weight = WEIGHT_MAX;
     }
     let refused = ring_error(Layout::default(), &nodes);
-    assert_eq!(refused, RingError::TooManyPoints(80 * 2048 * u64::from(WEIGHT_MAX)));
+    assert_eq!(refused, RingError::TotalWeight(1_049_000));
 }
 
 #[test]

@@ -9,32 +9,34 @@ fn placement_never_changes() {
     let layout = Layout::default();
     let cases = [
         (layout, 1, [0; 3], [1; 3], 0xd590_3ac2_f75f_b7ce),
-        (layout, 3, [0; 3], [1; 3], 0x48fc_e30c_ecd9_458c),
-        (Layout { copies: 3, ..layout }, 10, [0; 3], [1; 3], 0x0c67_2ddd_8414_da7d),
-        (Layout { copies: 3, ..layout }, 10, [0, 1, 2], [1; 3], 0xae89_f7e0_8b14_36e7),
-        (Layout { copies: 4, ..layout }, 30, [0, 0, 1], [1, 2, 4], 0x001b_8347_3a80_967c),
+        (layout, 3, [0; 3], [1; 3], 0xacaa_5fa4_7987_759b),
+        (Layout { copies: 3, ..layout }, 10, [0; 3], [1; 3], 0x6241_8278_3969_d91b),
+        (Layout { copies: 3, ..layout }, 10, [0, 1, 2], [1; 3], 0x79a3_e838_86f3_7381),
+        (Layout { copies: 4, ..layout }, 30, [0, 0, 1], [1, 2, 4], 0x76ec_2d9c_de74_4f7c),
         (
             Layout { copies: 3, seed: 0x0123_4567_89ab_cdef, ..layout },
             100,
             [0, 1, 2],
             [1; 3],
-            0x23ae_20a0_b758_0437,
+            0x84f7_56b7_96b0_7d79,
         ),
         (
             Layout { bound: Bound::Unlimited, copies: 3, ..layout },
             100,
             [0; 3],
             [1; 3],
-            0xff5f_6111_5e94_e1e7,
+            0x7723_4065_8fd2_a96a,
         ),
         (
             Layout { bound: Bound::Permille(10), vnodes: 64, ..layout },
             20,
             [7, 7, 8],
             [3; 3],
-            0x3b7b_ea93_bb8b_e2de,
+            0x3651_722f_9f2c_27a9,
         ),
-        (Layout { slot_bits: 18, copies: 3, ..layout }, 300, [0; 3], [1; 3], 0xcd2d_4ce3_8011_c3ce),
+        (Layout { slot_bits: 18, copies: 3, ..layout }, 300, [0; 3], [1; 3], 0xc96f_de4e_a04e_a8d4),
+        // One zone belongs to every slot, so levelling takes chains of replacements.
+        (Layout { vnodes: 64, ..layout }, 30, [0, 1, 2], [2, 1, 1], 0xf295_5d32_2554_a8db),
     ];
     let found = cases.map(|(layout, nodes, zones, weights, _)| {
         ring(&layout, &patterned(nodes, &zones, &weights)).fingerprint()
@@ -47,4 +49,11 @@ fn placement_never_changes() {
 fn ids_derived_from_names_never_change() {
     assert_eq!(NodeId::from_name("cache-0"), NodeId(5_422_796_773_823_271_640));
     assert_eq!(ZoneId::from_name("eu-1a"), ZoneId(14_713_306_784_107_631_612));
+}
+
+#[test]
+fn the_slots_of_keys_never_change() {
+    let ring = ring(&Layout { seed: 7, ..Layout::default() }, &patterned(1, &[0], &[1]));
+    let slots = [1, 7, 16, 100, 200, 250].map(|bytes| ring.slot(ring.hash(&vec![b'k'; bytes])));
+    assert_eq!(slots, [11_928, 25_092, 31_379, 63_910, 62_864, 37_087]);
 }

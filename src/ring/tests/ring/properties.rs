@@ -1,9 +1,9 @@
 //! Properties of every ring.
 
-use crate::clusters::{layouts, nodes, owner_ids, realistic_nodes, ring};
+use crate::clusters::{layouts, nodes, owner_ids, ring};
 use proptest::prelude::*;
 use ringcached_ring::analysis::Movement;
-use ringcached_ring::{Bound, Diff, KeyHash, Layout, Node, NodeId, Ring, ZoneId};
+use ringcached_ring::{Bound, Diff, KeyHash, Layout, Node, NodeId, Owners, Ring, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn zones(ring: &Ring) -> BTreeMap<ZoneId, usize> {
@@ -12,18 +12,12 @@ fn zones(ring: &Ring) -> BTreeMap<ZoneId, usize> {
     sizes
 }
 
-/// The most slots that a node may hold: its bound, or one slot above its fair share if the bound is
-/// less than a slot wide.
-fn slots_max(bound: Bound, fair: f64) -> f64 {
+/// Whether a load is within the bound of its fair share, or within one slot if that is more.
+fn is_within(bound: Bound, slots: u32, fair: f64) -> bool {
     // The fair share is a sum of fixed-point parts; a thousandth of a slot covers their rounding.
     const ROUNDING: f64 = 1e-3;
-    match bound {
-        Bound::Permille(permille) => {
-            (fair * (1.0 + f64::from(permille) / 1000.0)).max((fair + ROUNDING).floor() + 1.0)
-                + ROUNDING
-        }
-        Bound::Unlimited => f64::INFINITY,
-    }
+    let Bound::Permille(permille) = bound else { return true };
+    (f64::from(slots) - fair).abs() <= (fair * f64::from(permille) / 1000.0).max(1.0) + ROUNDING
 }
 
 /// The owners of every slot in the old ring after all moves of the diff.
@@ -40,43 +34,34 @@ fn owners_after_moves(old: &Ring, diff: &Diff) -> Vec<BTreeSet<NodeId>> {
     held
 }
 
-/// Every point of the ring, as position and node, clockwise.
-fn points(layout: &Layout, ring: &Ring) -> Vec<(u64, u16)> {
+/// Every point of the ring, as slot and node, clockwise.
+fn points(layout: &Layout, ring: &Ring) -> Vec<(u32, u16)> {
     let mut points = Vec::new();
     for (index, node) in (0..).zip(ring.nodes()) {
-        for vnode in 0..node.weight * layout.vnodes {
-            let bytes = [&node.id.0.to_le_bytes()[..], &vnode.to_le_bytes()].concat();
-            points.push((KeyHash::new(layout.seed, &bytes).0 >> 16, index));
+        for unit in 0..node.weight {
+            let bytes = [&node.id.0.to_le_bytes()[..], &unit.to_le_bytes()].concat();
+            let unit_hash = KeyHash::new(layout.seed, &bytes).0;
+            for number in 0..layout.vnodes {
+                let slot = ring.slot(KeyHash::new(unit_hash, &number.to_le_bytes()));
+                points.push((slot, number, unit_hash, index));
+            }
         }
     }
     points.sort_unstable();
-    points
-}
-
-/// Each node at its first point clockwise from the slot, and the distance to that point.
-fn first_points(points: &[(u64, u16)], ring: &Ring, slot: u32) -> Vec<(u64, u16)> {
-    let position = u64::from(slot) << (48 - u32::from(ring.layout().slot_bits));
-    let start = points.partition_point(|point| point.0 < position);
-    let mut visited: Vec<(u64, u16)> = Vec::new();
-    for &(point, node) in points[start..].iter().chain(&points[..start]) {
-        if visited.iter().all(|hit| hit.1 != node) {
-            visited.push((point.wrapping_sub(position) & ((1 << 48) - 1), node));
-        }
-    }
-    visited
+    points.into_iter().map(|(slot, .., node)| (slot, node)).collect()
 }
 
 /// The owners by definition: the next node clockwise. A node is skipped while its zone holds more
 /// copies than another zone with a free node.
-fn reference_owners(ring: &Ring, points: &[(u64, u16)], slot: u32) -> Vec<NodeId> {
+fn reference_owners(ring: &Ring, points: &[(u32, u16)], slot: u32) -> Vec<NodeId> {
     let sizes = zones(ring);
-    let nearest = first_points(points, ring, slot);
+    let (before, after) = points.split_at(points.partition_point(|point| point.0 < slot));
     let mut owners: Vec<Node> = Vec::new();
     while owners.len() < ring.copies() as usize {
         let held = |zone| owners.iter().filter(|owner| owner.zone == zone).count();
         let spare = sizes.iter().filter(|&(&zone, &size)| held(zone) < size);
         let least = spare.map(|(&zone, _)| held(zone)).min().unwrap();
-        let mut nodes = nearest.iter().map(|hit| *ring.node(hit.1));
+        let mut nodes = after.iter().chain(before).map(|point| *ring.node(point.1));
         let next = nodes.find(|node| held(node.zone) == least && !owners.contains(node));
         owners.extend(next);
     }
@@ -130,22 +115,10 @@ proptest! {
     }
 
     #[test]
-    fn load_bound_is_never_exceeded(layout in layouts(), nodes in realistic_nodes()) {
-        // With fewer slots, a tighter bound or a fourth copy, the last slot of about one ring in
-        // ten thousand exceeds the bound.
-        let bound = match layout.bound {
-            Bound::Permille(permille) => Bound::Permille(permille.max(50)),
-            Bound::Unlimited => Bound::Unlimited,
-        };
-        let slot_bits = layout.slot_bits.max(10);
-        let layout = Layout { bound, slot_bits, copies: layout.copies.min(3), ..layout };
-        let loads = ring(&layout, &nodes).loads();
-        for (load, node) in loads.iter().zip(&nodes) {
-            let primaries = f64::from(load.primaries);
-            let copies = f64::from(load.copies);
-            prop_assert!(primaries <= slots_max(layout.bound, load.primaries_fair), "{node:?} {load:?}");
-            let slots_max = slots_max(layout.bound, load.copies_fair);
-            prop_assert!(copies <= slots_max, "{node:?} {load:?}");
+    fn every_load_is_within_the_bound(layout in layouts(), nodes in nodes()) {
+        for load in ring(&layout, &nodes).loads() {
+            prop_assert!(is_within(layout.bound, load.primaries, load.primaries_fair), "{load:?}");
+            prop_assert!(is_within(layout.bound, load.copies, load.copies_fair), "{load:?}");
         }
     }
 
@@ -257,26 +230,10 @@ proptest! {
     }
 
     #[test]
-    fn bounded_primaries_are_stable(layout in layouts(), nodes in nodes()) {
-        let ring = ring(&layout, &nodes);
-        let points = points(&layout, &ring);
-        let loads = ring.loads();
-        // For each node, the distance from its farthest primary slot to its point.
-        let mut farthest = vec![0; nodes.len()];
-        let mut visited: Vec<Vec<(u64, u16)>> = Vec::new();
-        for slot in 0..layout.slots() {
-            let primary = ring.slot_owners(slot).primary();
-            let walk = first_points(&points, &ring, slot);
-            let distance = walk.iter().find(|hit| hit.1 == primary).unwrap().0;
-            farthest[primary as usize] = distance.max(farthest[primary as usize]);
-            visited.push(walk.into_iter().take_while(|hit| hit.1 != primary).collect());
-        }
-        // A node that a slot skipped is full of slots that are no farther away.
-        for (distance, node) in visited.into_iter().flatten() {
-            let held = &loads[node as usize];
-            prop_assert!(farthest[node as usize] >> 7 <= distance >> 7, "{node} {distance}");
-            prop_assert!(f64::from(held.primaries) >= held.primaries_fair.floor(), "{held:?}");
-        }
+    fn primaries_depend_on_neither_zones_nor_copies(layout in layouts(), nodes in nodes()) {
+        let in_one_zone: Vec<Node> = nodes.iter().map(|&node| Node { zone: ZoneId(0), ..node }).collect();
+        let plain = ring(&Layout { copies: 1, ..layout }, &in_one_zone);
+        prop_assert!(ring(&layout, &nodes).slots().map(Owners::primary).eq(plain.slots().map(Owners::primary)));
     }
 }
 

@@ -1,13 +1,16 @@
 //! Small and large clusters.
 
 use crate::clusters::{patterned, ring, uniform};
-use ringcached_ring::analysis::{Balance, Load};
+use ringcached_ring::analysis::Load;
 use ringcached_ring::{Layout, Node};
 
-fn peaks(layout: &Layout, nodes: &[Node]) -> (f64, f64) {
+/// How far from its fair share the worst node is, for primaries and for all copies.
+fn deviations(layout: &Layout, nodes: &[Node]) -> (f64, f64) {
     let loads = ring(layout, nodes).loads();
-    let peak = |ratio: fn(&Load) -> f64| Balance::of(loads.iter().map(ratio)).max;
-    (peak(Load::primaries_ratio), peak(Load::copies_ratio))
+    let worst = |ratio: fn(&Load) -> f64| {
+        loads.iter().map(|load| (ratio(load) - 1.0).abs()).fold(0.0, f64::max)
+    };
+    (worst(Load::primaries_ratio), worst(Load::copies_ratio))
 }
 
 #[test]
@@ -30,32 +33,32 @@ fn ring_supports_ten_thousand_nodes() {
     let ring = ring(&layout, &uniform(0..10_000));
     assert_eq!(ring.nodes().len(), 10_000);
     let fullest = ring.loads().iter().map(|load| load.copies).max();
-    // A fair share is 314.6 slots; five per cent more is 330.3.
-    assert_eq!(fullest, Some(330));
+    // A fair share is 314.6 slots; 1.2 % more is 318.3.
+    assert_eq!(fullest, Some(318));
 }
 
 #[test]
-fn equal_nodes_stay_below_the_bound() {
+fn equal_nodes_stay_within_the_bound() {
     let layout = Layout { copies: 3, ..Layout::default() };
     for nodes in [3, 4, 5, 10, 30, 100] {
-        let (primaries, copies) = peaks(&layout, &uniform(0..nodes));
-        assert!(primaries <= 1.05, "{nodes} nodes: {primaries}");
-        assert!(copies <= 1.05, "{nodes} nodes: {copies}");
+        let (primaries, copies) = deviations(&layout, &uniform(0..nodes));
+        assert!(primaries <= 0.012, "{nodes} nodes: {primaries}");
+        assert!(copies <= 0.012, "{nodes} nodes: {copies}");
     }
 }
 
 #[test]
 #[ignore = "full suite"]
-fn unequal_nodes_stay_below_the_bound() {
+fn unequal_nodes_stay_within_the_bound() {
     let zones: [&[u64]; 4] =
         [&[0], &[0, 1, 2], &[0, 0, 0, 0, 1, 1, 1, 2, 2, 2], &[0, 0, 0, 0, 0, 0, 1, 1, 1, 2]];
     for zones in zones {
         for copies in 1..=4 {
             for count in [10, 23, 60] {
                 let layout = Layout { copies, ..Layout::default() };
-                let (primaries, all) = peaks(&layout, &patterned(count, zones, &[1, 2, 4]));
-                assert!(primaries <= 1.05, "{count} nodes in {zones:?}: {primaries}");
-                assert!(all <= 1.05, "{copies} copies, {count} nodes in {zones:?}: {all}");
+                let (primaries, all) = deviations(&layout, &patterned(count, zones, &[1, 2, 4]));
+                assert!(primaries <= 0.012, "{count} nodes in {zones:?}: {primaries}");
+                assert!(all <= 0.012, "{copies} copies, {count} nodes in {zones:?}: {all}");
             }
         }
     }
