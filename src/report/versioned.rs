@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// The version of all JSON, also of the commands. It increases when a field is removed or changes
 /// its meaning.
-const SCHEMA_VERSION: u32 = 2;
+const SCHEMA_VERSION: u32 = 1;
 
 /// A JSON object that begins with the version.
 #[derive(Serialize)]

@@ -533,7 +533,7 @@ b                  7
         struct Body {
             nodes: TextTable,
         }
-        let expected = "{\"schema_version\":2,\"nodes\":[\
+        let expected = "{\"schema_version\":1,\"nodes\":[\
             {\"node_name\":\"é,1\",\"slots\":1289981,\"share\":0.75},\
             {\"node_name\":\"b\",\"slots\":7,\"share\":0.25}]}\n";
         assert_eq!(written(|out| write_json(out, &Body { nodes: sample() })), expected);

@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn bytes_of_a_hello_never_change() {
         let expected: &[&[u8]] = &[
-            b"ringcach\x0c\x00\x0c\x00",
+            b"ringcach\x01\x00\x01\x00",
             b"\x04shop\x10",
             b"\xfd\x08\x07\x06\x05\x04\x03\x02\x01",
             b"\xfd\x18\x17\x16\x15\x14\x13\x12\x11",
@@ -367,7 +367,7 @@ mod tests {
         let refusal = hello().negotiate(&Hello::decode(&bytes(&theirs)).unwrap()).unwrap_err();
         assert_eq!(
             refusal.to_string(),
-            r#"no common protocol version: this node speaks 12, and node "cache-1" 900 to 901"#
+            r#"no common protocol version: this node speaks 1, and node "cache-1" 900 to 901"#
         );
         let peer = NodeGeneration { node: NodeId(2), generation: 7 };
         assert_eq!(refusal.incompatible_node(), Some((peer, Incompatibility::Version)));

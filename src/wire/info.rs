@@ -12,7 +12,7 @@ use ringcached_ring::{NodeId, WEIGHT_MAX};
 use std::net::SocketAddr;
 
 /// The format of the bytes after the first.
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 1;
 
 /// Maximum bytes of an encoded node info: its four texts, two addresses, the numbers, the lengths
 /// and tags between them, and the fields of newer versions.
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn bytes_stay_as_they_are() {
         let golden = [
-            &[4][..],                            // format
+            &[1][..],                            // format
             &[253, 8, 7, 6, 5, 4, 3, 2, 1],      // node
             &[1, b'a', 7, 251, 44, 1],           // name, generation, sequence
             &[3, b'h', b':', b'1'],              // client
@@ -355,7 +355,7 @@ mod tests {
     #[test]
     fn another_format_is_recognised() {
         let mut bytes = encode_info(&sample()).unwrap();
-        bytes[0] = 1;
+        bytes[0] = FORMAT + 1;
         assert_eq!(decode_info(&bytes), Err(NodeInfoError::OtherFormat));
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! | version | release | new in it |
 //! |---|---|---|
-//! | 12 | 0.1.0 | everything: earlier versions were in no release |
+//! | 1 | 0.1.0 | everything |
 //!
 //! Whatever a release writes, the release before it must understand:
 //!
@@ -22,13 +22,13 @@
 use std::fmt;
 
 /// The newest version of the node protocol that this program speaks.
-pub const PROTOCOL_VERSION: u16 = 12;
+pub const PROTOCOL_VERSION: u16 = 1;
 
 /// The oldest version of the node protocol that this program speaks: that of the previous release.
-const PROTOCOL_VERSION_MIN: u16 = 12;
+const PROTOCOL_VERSION_MIN: u16 = 1;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(12, 31)];
+pub const MESSAGES: [(u16, u8); 1] = [(1, 31)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -71,7 +71,7 @@ impl Run {
 
 fn json(line: &str) -> Value {
     let value: Value = serde_json::from_str(&run(line).answer()).unwrap();
-    assert_eq!(value["schema_version"], 2);
+    assert_eq!(value["schema_version"], 1);
     value
 }
 

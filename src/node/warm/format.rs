@@ -38,7 +38,7 @@ const MAGIC: [u8; 8] = *b"ringwarm";
 
 /// The only format that is written and read. An upgrade is a restart, so a release with a new format
 /// must read this one too.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 1;
 
 pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const CHUNK_HEAD_BYTES: usize = 16;
@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_header_never_change() {
         let text = header().bytes().escape_ascii().to_string();
-        let words = r"ringwarm\x03\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
+        let words = r"ringwarm\x01\x00\x00\x00\x03\x00\x00\x00\x07\x00\x00\x00\x00\x00\x00\x00\xff";
         assert!(text.starts_with(words), "{text}");
         let flushes = FileHeader { flush_at: Some(Timestamp::from_unix_ms(5)), ..header() };
         let no_origin = FileHeader { origin: FileOrigin { cluster: None, node: None }, ..header() };

@@ -62,7 +62,7 @@ fn types_in_messages_have_no_new_variants() {
 
 fn node_states() -> u8 {
     // All other fields are zero, except for the format and the number of copies.
-    let info = |state| [&[4][..], &[0; 15], &[state], &[0; 8], &[1, 0]].concat();
+    let info = |state| [&[1][..], &[0; 15], &[state], &[0; 8], &[1, 0]].concat();
     (0..u8::MAX).take_while(|&state| decode_info(&info(state)).is_ok()).count() as u8
 }
 

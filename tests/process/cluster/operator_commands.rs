@@ -39,7 +39,7 @@ fn status_lists_the_details_of_every_node() {
         assert!(table.contains("node-1"), "{text}");
         assert_eq!(table.matches("* ").count(), 1, "{text}");
         let report = json("status", node);
-        assert_eq!((&report["schema_version"], &report["copies"]), (&2.into(), &2.into()));
+        assert_eq!((&report["schema_version"], &report["copies"]), (&1.into(), &2.into()));
         assert_eq!((&report["health"], &report["write_ack"]), (&"healthy".into(), &"all".into()));
         assert_eq!(report["ring"]["slots_with_too_few_copies"], 0);
         let listed = report["members"].as_array().unwrap();

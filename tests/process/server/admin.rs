@@ -23,7 +23,7 @@ fn a_standalone_node_reports_its_state() {
     for path in ["/livez", "/readyz", "/safe-to-stop", "/v1/cluster", "/v1/drain"] {
         let reply = get(&node, path);
         assert_eq!(reply.status, 200, "{path}: {reply:?}");
-        assert_eq!(reply.body["schema_version"], 2, "{path}");
+        assert_eq!(reply.body["schema_version"], 1, "{path}");
         assert!(reply.head.contains("content-type: application/json"), "{reply:?}");
         assert!(reply.head.contains("cache-control: no-store"), "{reply:?}");
     }
@@ -34,7 +34,7 @@ fn a_standalone_node_reports_its_state() {
     assert_eq!(get(&node, "/no/such/thing").status, 404);
     let token = bearer(&token_of_name(""));
     let reply = ask(address(&node), "POST", "/livez", &token);
-    assert_eq!((reply.status, &reply.body["schema_version"]), (405, &2.into()));
+    assert_eq!((reply.status, &reply.body["schema_version"]), (405, &1.into()));
     assert!(reply.head.contains("allow: get"), "{reply:?}");
 }
 

@@ -204,7 +204,7 @@ impl From<Output> for Run {
 impl Run {
     fn metrics(&self) -> Value {
         let value: Value = serde_json::from_str(&self.stdout).unwrap();
-        assert_eq!(value["schema_version"], 2);
+        assert_eq!(value["schema_version"], 1);
         assert_eq!(value["runs"].as_array().unwrap().len(), 1);
         value["runs"][0].clone()
     }

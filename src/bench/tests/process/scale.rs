@@ -12,7 +12,7 @@ fn run(options: &str) -> Output {
 fn rows(output: &Output) -> Vec<Value> {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(report["schema_version"], 2);
+    assert_eq!(report["schema_version"], 1);
     report["rows"].as_array().expect("rows").clone()
 }
 
