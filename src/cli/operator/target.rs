@@ -24,7 +24,7 @@ const USUAL_CONFIG: &str = "/etc/ringcached/ringcached.toml";
 pub(crate) struct AdminArgs {
     /// Admin or client address of any node; or set `RINGCACHED_SERVER` [default: the `admin-listen` of
     /// --config, or 127.0.0.1:12211]
-    #[arg(long, value_name = "HOST[:PORT]", alias = "admin")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     server: Option<String>,
 
     #[command(flatten)]
