@@ -182,11 +182,11 @@ fn layout(cluster_stats: &StatWords<'_>) -> Result<Layout, String> {
 }
 
 fn parsed_capability(stats: &StatWords<'_>) -> Result<Capability, String> {
-    match stats.get("able").copied() {
+    match stats.get("capability").copied() {
         Some("executes") => Ok(Capability::Executes),
-        Some("keeps") => Ok(Capability::ReplicaOnly),
-        Some("nothing") => Ok(Capability::Unavailable),
-        other => Err(format!("`able` is {other:?}")),
+        Some("replica_only") => Ok(Capability::ReplicaOnly),
+        Some("unavailable") => Ok(Capability::Unavailable),
+        other => Err(format!("`capability` is {other:?}")),
     }
 }
 
@@ -220,13 +220,13 @@ mod tests {
             "copies 2".to_owned(),
         ];
         for node in [2, 1, 3] {
-            let capability = if node == 3 { "nothing" } else { "executes" };
+            let capability = if node == 3 { "unavailable" } else { "executes" };
             let id = NodeId(node);
             lines.push(format!("{id}:client 127.0.0.1:{node}"));
             lines.extend(
                 ["zone east", "phase serving"].map(|statistic| format!("{id}:{statistic}")),
             );
-            lines.extend([format!("{id}:weight {node}"), format!("{id}:able {capability}")]);
+            lines.extend([format!("{id}:weight {node}"), format!("{id}:capability {capability}")]);
         }
         let lines: Vec<String> = lines.iter().map(|line| format!("STAT {line}\r\n")).collect();
         (lines.concat() + "END\r\n", view)
@@ -260,7 +260,7 @@ mod tests {
         let (answer, _) = statistics();
         let other = answer.replace(":weight 2", ":weight 5");
         assert!(!ClusterRing::read(&other).unwrap().is_settled);
-        let back = answer.replace(":able nothing", ":able keeps");
+        let back = answer.replace(":capability unavailable", ":capability replica_only");
         assert!(!ClusterRing::read(&back).unwrap().is_settled);
     }
 
@@ -275,7 +275,9 @@ mod tests {
             answer.replace("copies 2", "copies 0"),
             answer.replace(":weight 2", ":weight 0"),
             answer.replace("127.0.0.1:1", "nowhere"),
-            answer.replace(":able keeps", "").replace(":able executes", ":able maybe"),
+            answer
+                .replace(":capability replica_only", "")
+                .replace(":capability executes", ":capability maybe"),
         ];
         for answer in spoilt {
             assert!(ClusterRing::read(&answer).is_err(), "{answer}");

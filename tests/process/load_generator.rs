@@ -72,11 +72,13 @@ impl RingStats {
             weight: fields["weight"].parse().unwrap(),
         });
         let ring = Ring::new(&layout, &nodes.collect::<Vec<_>>()).unwrap();
-        ClusterView::settled(&ring).with_capabilities(|node| match &*self.nodes[&node.0]["able"] {
-            "executes" => Capability::Executes,
-            "keeps" => Capability::ReplicaOnly,
-            _ => Capability::Unavailable,
-        })
+        ClusterView::settled(&ring).with_capabilities(
+            |node| match &*self.nodes[&node.0]["capability"] {
+                "executes" => Capability::Executes,
+                "replica_only" => Capability::ReplicaOnly,
+                _ => Capability::Unavailable,
+            },
+        )
     }
 }
 
@@ -114,7 +116,7 @@ fn stats_ring_is_enough_to_rebuild_the_ring() {
             ring_stats.nodes.values().find(|fields| fields["client"] == node.ready()["client"]);
         let fields = fields.unwrap_or_else(|| panic!("{ring_stats:?}"));
         assert_eq!(
-            (&*fields["zone"], &*fields["weight"], &*fields["able"]),
+            (&*fields["zone"], &*fields["weight"], &*fields["capability"]),
             ("east", "1", "executes")
         );
     }
@@ -125,9 +127,9 @@ fn stats_ring_is_enough_to_rebuild_the_ring() {
 fn a_dead_node_stays_on_the_ring_but_gets_no_requests() {
     let mut cluster = start_cluster(3, "--profile local");
     let dead = cluster.pop().ready()["client"].as_str().unwrap().to_owned();
-    let able =
+    let capability =
         || ring_stats(&cluster[0]).nodes.into_values().find(|fields| fields["client"] == dead);
-    wait_until("the node is marked down", || able().unwrap()["able"] == "nothing");
+    wait_until("the node is marked down", || capability().unwrap()["capability"] == "unavailable");
     let ring_stats = ring_stats(&cluster[0]);
     assert_eq!(ring_stats.view().fingerprint(), ring_stats.number::<u64>("view"));
     let line = "--ring --requests 300 --keys 1000 --preload --verify";
@@ -272,7 +274,7 @@ fn single_node_ring(seed: u64, seed_of_view: u64) -> String {
         format!("copies {copies}"),
         format!("{id}:zone "),
         format!("{id}:weight 1"),
-        format!("{id}:able executes"),
+        format!("{id}:capability executes"),
         format!("{id}:client HERE"),
     ]
     .map(|line| format!("STAT {line}\r\n"))

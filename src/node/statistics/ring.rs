@@ -47,14 +47,14 @@ fn node_stats(info: &NodeInfo, capability: &str, report: &mut StatsWriter<'_>) {
     report.stat(format_args!("{node}:zone"), &info.zone);
     report.stat(format_args!("{node}:weight"), info.ring_node().weight);
     report.stat(format_args!("{node}:phase"), info.state);
-    report.stat(format_args!("{node}:able"), capability);
+    report.stat(format_args!("{node}:capability"), capability);
 }
 
 /// Whether a node executes requests for its slots, only keeps copies, or does neither.
 fn capability(view: &ClusterView, index: u16) -> &'static str {
     match (view.roster().keeps_copies(index), view.roster().executes(index)) {
         (_, true) => "executes",
-        (true, false) => "keeps",
-        (false, _) => "nothing",
+        (true, false) => "replica_only",
+        (false, _) => "unavailable",
     }
 }

@@ -112,7 +112,7 @@ fn silence(_: &str) -> &'static str {
 fn seed_of(owner: &str, script: impl Fn(&str) -> &'static str + Clone + Send + 'static) -> String {
     let ring = format!(
         "cluster yes,view 0,seed 7,slot_bits 12,vnodes 64,bound_permille 50,copies 1,\
-         1:client {owner},1:weight 1,1:able executes"
+         1:client {owner},1:weight 1,1:capability executes"
     );
     let ring = format!("STAT {}\r\nEND\r\n", ring.replace(',', "\r\nSTAT "));
     scripted_server(move |line| match line {
