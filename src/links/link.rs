@@ -262,8 +262,10 @@ impl Link {
                 .send(|frame| pieces.iter().for_each(|piece| frame.extend_from_slice(piece)));
         }
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        let kind = pieces.iter().flatten().nth(FRAME_PREFIX_BYTES);
         let mut outbox = self.outbox.locked();
         if self.is_ended()
+            || kind.is_some_and(|&kind| !knows_message(self.version, kind))
             || bytes > FRAME_PREFIX_BYTES + self.frame_bytes_max
             || outbox.len() + bytes > self.outbox_bytes_max
         {
@@ -514,7 +516,10 @@ mod tests {
     #[test]
     fn a_message_that_the_peer_does_not_know_is_not_sent() {
         let (link, _) = link(100);
-        let older = Link { version: 0, ..link };
+        let older = Link { version: 0, lane: 1, ..link };
+        let mut large = Vec::new();
+        frame(6)(&mut large);
+        assert_eq!(older.send_large(vec![large.into()]), Err(SendRefused));
         assert_eq!(older.send(frame(6)), Err(SendRefused));
         assert_eq!(older.bytes_waiting(), 0);
     }
