@@ -19,12 +19,14 @@ pub enum NodeError {
     NoSeedAnswered,
     /// The node found its cluster, but did not finish joining in time.
     #[error("the node is still waiting for {}", .waiting_for.join(", "))]
+    #[non_exhaustive]
     JoinTimedOut {
         /// The names of the nodes that it was still waiting for.
         waiting_for: Vec<String>,
     },
     /// The cluster does not accept the node, for example because its name is in use.
     #[error("the node cannot join: {reason}")]
+    #[non_exhaustive]
     JoinRefused {
         /// A sentence for the operator.
         reason: String,

@@ -41,6 +41,7 @@ pub struct Client {
 
 /// A value with its version, for [`Client::compare_and_set`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct VersionedValue {
     /// The value.
     pub value: Bytes,

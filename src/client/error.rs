@@ -18,6 +18,7 @@ pub enum ClientError {
     TimedOut,
     /// No connection to a node could be opened.
     #[error("cannot connect to {address}: {cause}")]
+    #[non_exhaustive]
     Unreachable {
         /// The address of the last node that was tried.
         address: String,
@@ -99,6 +100,7 @@ pub enum ClientOptionError {
     Servers(RingError),
     /// A near cache needs servers that announce changes, and this one does not.
     #[error("{address} cannot announce changes for a near cache: {reply}")]
+    #[non_exhaustive]
     NearCacheUnsupported {
         /// The address of the server.
         address: String,

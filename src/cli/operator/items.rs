@@ -190,7 +190,7 @@ pub(super) fn explained(address: &str, why: ClientError) -> CliError {
                 "the value is too large; to allow it, restart all nodes with a higher -I",
             )
         }
-        ClientError::Unreachable { address, cause } => {
+        ClientError::Unreachable { address, cause, .. } => {
             CliError::cannot_connect(format!("{address}: {cause}"))
         }
         ClientError::Disconnected(why) => CliError::cannot_connect(why),
