@@ -9,74 +9,108 @@ use crate::{
 use ringcached_cluster::{ClusterId, ClusterSettings, RingState};
 use ringcached_ring::{Layout, Node, NodeId};
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 
 /// More bytes than any variant needs. Zeros are valid fields of all of them.
 const FIELDS: [u8; 40] = [0; 40];
-
-/// The number of variants that the decoder accepts for the enum that follows `before`.
-fn variants(before: &[u8], is_known: impl Fn(&[u8]) -> bool) -> u8 {
-    let with = |variant| [before, &[variant], &FIELDS].concat();
-    (0..u8::MAX).take_while(|&variant| is_known(&with(variant))).count() as u8
-}
-
-fn is_message(bytes: &[u8]) -> bool {
-    Message::decode(bytes) != Err(DecodeError::Malformed)
-}
 
 #[test]
 fn a_new_message_needs_a_new_protocol_version() {
     let (version, messages) = *MESSAGES.last().unwrap();
     assert!(version <= PROTOCOL_VERSION);
-    assert_eq!(variants(b"", is_message), messages, "count it in `MESSAGES`, under a new version");
+    let is_unknown = |kind: &u8| {
+        let bytes = [&[*kind][..], &FIELDS].concat();
+        Message::decode(&bytes).err() == Some(DecodeError::Malformed)
+    };
+    assert_eq!(
+        (0..u8::MAX).find(is_unknown),
+        Some(messages),
+        "count it in `MESSAGES`, under a new version"
+    );
     let golden: BTreeSet<u8> = all_golden().map(|(message, _)| body(&message)[0]).collect();
     assert!(golden.into_iter().eq(0..messages), "some messages have no golden bytes");
 }
 
+/// Checks the variants of the enum that follows `before`, in the order of their numbers. The name of
+/// each comes after `label` in the debug output of what was decoded.
+#[track_caller]
+fn assert_variants(decode: fn(&[u8]) -> Option<String>, before: &[u8], label: &str, golden: &str) {
+    let name = |variant: u8| {
+        let decoded = (0..FIELDS.len())
+            .find_map(|zeros| decode(&[before, &[variant], &FIELDS[..zeros]].concat()))?;
+        let (_, rest) = decoded.split_once(label).unwrap();
+        Some(rest.chars().take_while(char::is_ascii_alphabetic).collect::<String>())
+    };
+    let names: Vec<String> = (0..u8::MAX).map_while(name).collect();
+    assert_eq!(names.join(" "), golden, "older nodes know only these variants, in this order");
+}
+
+fn shown<T: Debug, E>(decoded: Result<T, E>) -> Option<String> {
+    decoded.ok().map(|value| format!("{value:?}"))
+}
+
 /// A node refuses a message with an unknown variant, and ends the link.
 #[test]
-fn types_in_messages_have_no_new_variants() {
-    let found = [
-        ("Role", variants(b"\x00\x00\x00", is_message)),
-        ("Op", variants(b"\x00\x00\x00\x00\x00\x00\x01\x01k", is_message)),
-        ("Reply", variants(b"\x01\x00\x01", is_message)),
-        ("Outcome", variants(b"\x01\x00\x01\x00", is_message)),
-        ("Failure", variants(b"\x01\x00\x01\x01", is_message)),
-        ("SwimMessage", variants(&[0; 17], |bytes| swim_header(bytes).is_ok())),
-        ("SwimState", variants(&[0; 9], |bytes| swim_member(bytes).is_ok())),
-        ("NodeState", node_states()),
-        ("RingPhase", ring_phases()),
-    ];
-    let golden = [
-        ("Role", 3),
-        ("Op", 5),
-        ("Reply", 5),
-        ("Outcome", 10),
-        ("Failure", 8),
-        ("SwimMessage", 11),
-        ("SwimState", 3),
-        ("NodeState", 5),
-        ("RingPhase", 5),
-    ];
-    assert_eq!(found, golden, "a new variant needs a new message");
+fn the_variants_in_messages_never_change() {
+    let check = |before: &[u8], label: &str, golden: &str| {
+        assert_variants(|bytes| shown(Message::decode(bytes)), before, label, golden);
+    };
+    let request = |op: &[u8]| [&b"\0\0\0\0\0\0\x01\x01k"[..], op].concat();
+    check(&[0; 3], "role: ", "Primary HedgedRead ReplicaRead");
+    check(&request(&[]), "op: ", "Get Store Delete Arithmetic Touch");
+    check(&request(&[1]), "mode: ", "Set Add Replace Append Prepend Import");
+    check(&request(&[3]), "kind: ", "Increment Decrement");
+    check(&request(&[4, 0, 0]), "value: ", "No Yes Unless");
+    check(&[1, 0, 1], "replies: [", "Done Failed Refused Postponed ForMirror");
+    check(
+        &[1, 0, 1, 0],
+        "outcome: ",
+        "Found NotFound Stored NotStored Exists Deleted Counted NotNumeric TooLarge NoRoom",
+    );
+    check(
+        &[1, 0, 1, 1],
+        "Failed(",
+        "TooLarge TooFewNodes Stalled OwnersDown Unreachable NoMemory TimedOut Unacknowledged",
+    );
+    check(&[23, 0, 0], "state: ", "Open Delivered HandedOver Kept");
+    check(&[24], "Namespaces(", "Wanted Definitions");
+    check(
+        &[27, 0, 0, 1, 0],
+        "change: ",
+        "Delete Overwrite Write Other FromRemote Flush FlushFromRemote",
+    );
 }
 
-fn node_states() -> u8 {
+#[test]
+fn the_variants_in_gossip_never_change() {
+    let messages = "Ping Ack PingRequest IndirectPing IndirectAck ForwardedAck Announce Feed \
+                    Gossip Broadcast TurnUndead";
+    assert_variants(|bytes| shown(swim_header(bytes)), &[0; 17], "message: ", messages);
+    assert_variants(|bytes| shown(swim_member(bytes)), &[0; 9], "state: ", "Alive Suspect Down");
+
     // All other fields are zero, except for the format and the number of copies.
-    let info = |state| [&[1][..], &[0; 15], &[state], &[0; 8], &[1, 0]].concat();
-    (0..u8::MAX).take_while(|&state| decode_info(&info(state)).is_ok()).count() as u8
+    let info = |fields: &[u8]| shown(decode_info(&[&[1][..], fields, &[1, 0]].concat()));
+    assert_variants(info, &[0; 15], "state: ", "Joining Synced Serving Leaving Stopping");
+    assert_variants(info, &[0; 20], "fitness: ", "Fit Impaired Withdrawn");
+    let impaired = [&[0; 20][..], &[1]].concat();
+    assert_variants(info, &impaired, "Impaired(", "Starved HungThread BlockedLinks");
+    assert_variants(info, &[0; 21], "secrets: ", "One AcceptsNew AcceptsOld");
 }
 
-fn ring_phases() -> u8 {
-    let cluster = ClusterId { generation: 1, founder: NodeId(1) };
-    let rings = encode_rings(&RingState::bootstrap(
-        cluster,
-        vec![Node::new(NodeId(1))],
-        ClusterSettings::with_copies(2),
-    ));
-    // The phase follows the format and five numbers.
-    let (before, rest) = rings.split_at(41);
-    let is_known = |phase: &u8| decode_rings(&[before, &[*phase], &rest[1..]].concat()).is_ok();
-    (0..u8::MAX).take_while(is_known).count() as u8
+#[test]
+fn the_phases_of_a_ring_change_never_change() {
+    let with_phase = |phase: &[u8]| {
+        let cluster = ClusterId { generation: 1, founder: NodeId(1) };
+        let mut rings = encode_rings(&RingState::bootstrap(
+            cluster,
+            vec![Node::new(NodeId(1))],
+            ClusterSettings::with_copies(2),
+        ));
+        // The phase follows the format and five numbers.
+        rings[41] = phase[0];
+        shown(decode_rings(&rings))
+    };
+    assert_variants(with_phase, &[], "phase: ", "Settled Write Fill HandOver Commit");
 }
 
 /// Nodes of two releases agree on owners if neither has options that concern the ring.
