@@ -167,4 +167,13 @@ mod tests {
         rotating.replace_secrets(&keyring(new));
         assert_eq!(all.map(scopes), all.map(|scope| [None, Some(scope)]));
     }
+
+    /// The command line of one release signs requests for the nodes of another.
+    #[test]
+    fn signatures_never_change() {
+        assert_eq!(
+            Token("token".into()).sign("POST", "/v1/drain", "challenge"),
+            "Signature 96243c2e1838ca8f1e34b0d6372e0bc6ab9f120833c14d579042e94004ab0465"
+        );
+    }
 }

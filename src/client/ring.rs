@@ -283,4 +283,11 @@ mod tests {
             assert!(ClusterRing::read(&answer).is_err(), "{answer}");
         }
     }
+
+    #[test]
+    fn lines_that_a_newer_node_adds_to_the_ring_are_ignored() {
+        let (answer, _) = statistics();
+        let more = format!("STAT {}:rack 7\r\nSTAT news of any kind\r\nEND", NodeId(3));
+        assert!(ClusterRing::read(&answer.replace("END", &more)).unwrap().is_settled);
+    }
 }

@@ -172,6 +172,11 @@ mod tests {
             hex(&secret.reset_key(NodeId(1))),
             "b6d3773d0cf99652360ac9fbcfbdb1c1d3ab91556048e30edee6c35e48b5016e"
         );
+        assert_eq!(hex(&secret.id().0.to_le_bytes()), "8ef3f1f4");
+        assert_eq!(
+            hex(&secret.process_proof("shop", NodeGeneration { node: NodeId(1), generation: 2 })),
+            "48b099ccf46f4b7ccfa693057c4a272a0819d3158d1d53140de17a4609c23d56"
+        );
     }
 
     #[test]
@@ -180,6 +185,10 @@ mod tests {
         assert_eq!(
             hex(&secret.admin_token("")),
             "e0d8182b10e9fc9c86ba36ddfe81e9a111b8aadd43ab006726fd9839d7e62e6b"
+        );
+        assert_eq!(
+            hex(&secret.read_only_token("")),
+            "608a8f5ddd5fd6c9c69f72c38f215a30f8f5decf18b695e0753d0ed011b2c637"
         );
         assert_eq!(
             hex(&Secret::of_machine().admin_token("shop")),

@@ -355,6 +355,8 @@ pub(crate) fn deaths(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::{address, info};
+    use rand::SeedableRng;
     use ringcached_wire::gossip::encode_gossip;
 
     #[test]
@@ -363,5 +365,27 @@ mod tests {
         let many = std::iter::repeat_n(long, DEATHS_MAX);
         let bytes = encode_gossip(&GossipMessage::Swim(&deaths(long, long, many)));
         assert!(bytes.len() <= GOSSIP_BYTES_MAX, "{}", bytes.len());
+    }
+
+    /// foca frames the parts of a packet, so an update of foca could split a cluster.
+    #[test]
+    fn the_framing_of_a_packet_never_changes() {
+        let [from, to, identity] = [1, 2, 3].map(|id| Identity::new(NodeId(id), 1, address(id)));
+        let member = SwimMember { identity, incarnation: 4, state: SwimState::Alive };
+        let attached = bytes_of(&info(1)).unwrap();
+        let packet = [
+            encode_swim(&SwimHeader { from, incarnation: 0, to, message: SwimMessage::Gossip }),
+            vec![0, 1],
+            encode_swim(&member),
+            vec![0, attached.len() as u8],
+            attached,
+        ];
+        let rng = || SmallRng::seed_from_u64(0);
+        let ledger = GossipLedger::new(to.node());
+        let mut detector =
+            FailureDetector::new(to, &GossipConfig::lan(), ledger.clone(), rng(), Duration::ZERO);
+        detector.handle_packet(&packet.concat(), &mut Effects::new(Duration::ZERO, rng()));
+        assert_eq!(detector.find_member(identity.node()), Some(member));
+        assert_eq!(ledger.lock().received_infos, [info(1)]);
     }
 }

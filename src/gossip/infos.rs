@@ -355,4 +355,10 @@ mod tests {
         let many: Vec<&NodeInfo> = many.iter().collect();
         assert_ne!(packed(&many, 0)[0], packed(&many, 500)[0]);
     }
+
+    /// Nodes of two releases compare checksums that are made of these hashes.
+    #[test]
+    fn the_hash_of_an_info_never_changes() {
+        assert_eq!(info_hash(&info(7)), 0x1dbd_1990_7c27_3b60);
+    }
 }

@@ -201,3 +201,16 @@ pub fn fingerprint(list: &NamespaceList) -> u64 {
     let text = list.to_string();
     if text.is_empty() { 0 } else { xxh3_64(text.as_bytes()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of two releases with the same config file must agree on their settings.
+    #[test]
+    fn the_fingerprint_of_namespaces_never_changes() {
+        let text = "a,prefix=a:,min=1536k,max=10%,when-full=refuse,max-ttl=90m,copies=1";
+        assert_eq!(fingerprint(&text.parse().unwrap()), 0x0b5e_cc83_cded_4231);
+        assert_eq!(fingerprint(&NamespaceList::default()), 0);
+    }
+}

@@ -263,4 +263,25 @@ mod tests {
             Err(DecodeError::LimitExceeded)
         );
     }
+
+    #[test]
+    fn the_bytes_of_a_report_never_change() {
+        // Writer, number, time, the nodes present, keeper, and two lists of slots.
+        let epoch = [1, 2, 3, 4, 1, 5, 6, 1, 7, 8, 2, 21, 1, 4, 0, 255, 0, 45];
+        let golden = [
+            &[1, 1, 2, 9][..],           // runs, sequence
+            &[1, 1, 2, 10, 1, 11],       // echo, founding
+            &[1, 1, 1, 2, 1, 12, 1, 20], // a sleeper's peers
+            &[1, 13, 14, 1, 15],         // slept at, refills, ring
+            &[1, 0, 1, 0],               // flags
+            &[1, 1, 2, 16, 1, 17, 3],    // progress, horizon, number of epochs
+            &epoch,
+            &[1, 0], // open
+            &epoch,
+            &[0, 0], // abandoned
+            &epoch,
+            &[0, 1, 1, 18, 0, 0, 0, 1, 1, 19], // closed, with a journal
+        ];
+        assert_eq!(encode_epochs(&report(21)), golden.concat());
+    }
 }

@@ -123,4 +123,12 @@ mod tests {
             }
         }
     }
+
+    /// Otherwise nodes of two releases would find that all their slots differ, at every check.
+    #[test]
+    fn digests_never_change() {
+        let digests = Digests::new(16);
+        digests.toggle(HASH, DigestEntry::of(Version(5), RecacheState { won: true, stale: false }));
+        assert_eq!(digests.of_slot(SLOT), Some(0x8f84_43f7_1782_b625));
+    }
 }

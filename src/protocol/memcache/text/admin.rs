@@ -205,4 +205,13 @@ mod tests {
             assert_eq!(parse(line), Err(refusal), "{}", line.escape_ascii());
         }
     }
+
+    #[test]
+    fn the_hello_of_a_newer_region_is_understood() {
+        let region = Some(RegionHeartbeat { name: b"eu", lag_ms: 3, history: 4 });
+        assert_eq!(
+            RemoteCommand::parse(Tokens::new(b"hello 1 2 eu 3 4 more words")),
+            Some(RemoteCommand::Hello { node: 1, generation: 2, region })
+        );
+    }
 }
