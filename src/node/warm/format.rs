@@ -376,6 +376,7 @@ mod tests {
         ItemHead { key, meta, value_len: Some(3) }.append(&mut bytes);
         bytes.extend(b"v\r\n");
         ItemHead { key, meta, value_len: None }.append(&mut bytes);
+        assert_eq!([bytes[0], bytes[39]], [0b1010, 0b1011], "the flags never change");
         let mut rest = &bytes[..];
         let body = ReplicatedBody { flags: 70_000, cas: 12, recache, value: b"v\r\n" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };

@@ -13,6 +13,7 @@ use ringcached_protocol::item::{
 use ringcached_replication::SharedView;
 use ringcached_ring::{KeyHash, Node, Ring};
 use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
+use ringcached_wire::{KeyChange, OutboxEntries, OutboxEntry, SavedOutbox, TargetProgress};
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
@@ -154,6 +155,49 @@ fn a_node_of_a_cluster_remembers_its_flushed_prefixes() {
     let key = HashedKey::new(SEED, Key::new(b"plain").unwrap());
     assert_eq!(after.replica().merge(key, NOW, &item(1, b"value")), MergeOutcome::Outdated);
     assert_eq!(after.replica().forgotten().highest(0), Version::ZERO, "no other key is in doubt");
+}
+
+/// The bytes of a hexadecimal listing with comments.
+fn from_hex(listing: &str) -> Vec<u8> {
+    let lines = listing.lines().filter(|line| !line.starts_with('#'));
+    let digits: String = lines.flat_map(str::split_whitespace).collect();
+    let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+    (0..digits.len()).step_by(2).map(byte).collect()
+}
+
+/// After an upgrade or a rollback, one release reads the file that another has written.
+#[test]
+fn the_bytes_of_a_warm_file_never_change() {
+    let before = empty();
+    before.set_namespaces(&"shop,prefix=shop:".parse::<NamespaceList>().unwrap().into());
+    let recache = RecacheState { stale: true, won: true };
+    let body = Some(ReplicatedBody { flags: 70_000, cas: 42, recache, value: b"value" });
+    let expiry = Expiry::At(1_800_000_100);
+    put(&before, SEED, b"key", &ReplicatedItem { expiry, body, ..item(2, b"") });
+    before.replica().forgotten().raise(3, Version(10));
+    before.flushes().raise_prefix_floors(&[(&b"old:"[..], item(1, b"").version)]);
+    let epochs = ringcached_cluster::epochs::EpochReport { sequence: 7, ..Default::default() };
+    let entry = OutboxEntry { made_ms: 4, change: KeyChange::Delete, key: Some(b"k"[..].into()) };
+    let outbox = SavedOutbox {
+        history: Some(1),
+        keepers: vec![2],
+        targets: vec![TargetProgress { target: 3, ..TargetProgress::default() }],
+        backlog: vec![OutboxEntries { target: 3, entries: vec![entry] }],
+    };
+    let origin = FileOrigin { cluster: Some(7), node: Some(NodeId(8)) };
+    let header = FileHeader { origin, written: NOW, floor: Version(9), flush_at: Some(later(5)) };
+
+    let golden = from_hex(include_str!("format-1.hex"));
+    let contents = WarmContents { store: &before, outbox: Some(&outbox), epochs: Some(&epochs) };
+    let mut bytes = Vec::new();
+    write(contents, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    assert_eq!(bytes, golden);
+
+    let after = empty();
+    let wanted = Requirements { origin, ..wanted(NOW) };
+    let read_in = read(&golden[..], golden.len() as u64, &wanted, &after).unwrap();
+    assert_eq!((read_in.items, read_in.epochs, read_in.outbox), (1, Some(epochs), Some(outbox)));
+    assert_eq!(all(&after, NOW), all(&before, NOW));
 }
 
 #[test]
