@@ -5,6 +5,7 @@
 
 mod cli;
 mod cluster;
+mod compatibility;
 mod conventions;
 mod docs;
 mod forwarding;
