@@ -328,7 +328,7 @@ impl Pass {
         let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
         let store = worker.store();
         let fence = LazyCell::new(|| store.versions().fence(now));
-        let is_withheld = worker.withheld_slots();
+        let is_withheld = worker.withheld_values();
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -358,10 +358,9 @@ impl Pass {
                 let mut content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
-                let slot = store.replica().slot(entry.hash);
-                if content == CopyContent::Whole && !item.is_tombstone() && is_withheld(slot) {
+                if content == CopyContent::Whole && is_withheld(entry.hash, item) {
                     content = CopyContent::Withheld;
-                    self.repairs.stale.mark_withheld(by, slot);
+                    self.repairs.stale.mark_withheld(by, store.replica().slot(entry.hash));
                     // After a heal the epoch is about to close, so a few more attempts are worth the wait.
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }

@@ -332,15 +332,13 @@ impl<'a> Executor<'a> {
         let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
         let worker = self.worker;
         let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-        let withheld_slots = (!makes_version && !is_alone).then(|| worker.withheld_slots());
+        let withheld = (!makes_version && !is_alone).then(|| worker.withheld_values());
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
                 let queued = replaced.and_then(|old| self.queue_for_remotes(key, op, outcome, old));
                 if !is_alone && let Some(placed) = placed {
-                    let is_withheld = withheld_slots.as_ref().is_some_and(|contains| {
-                        !item.is_tombstone() && contains(worker.store.replica().slot(key.hash))
-                    });
+                    let is_withheld = withheld.as_ref().is_some_and(|has| has(key.hash, item));
                     let write = CopiedWrite { key: key.hash, makes_version, queued };
                     let copies = worker.copies_of(key.key, item);
                     let written = WrittenItem { key: key.key, item, write, copies, is_withheld };

@@ -238,9 +238,12 @@ impl Worker {
         self.trust.own_sequence()
     }
 
-    /// See [`Trust::withheld_slots`].
-    pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
-        self.trust.withheld_slots()
+    /// Returns a test for the items whose values are in the [`Trust::withheld_slots`]. Call this before
+    /// an item is read, and the test afterwards.
+    #[inline]
+    pub(crate) fn withheld_values(&self) -> impl Fn(KeyHash, &StoredItem<'_>) -> bool {
+        let is_withheld = self.trust.withheld_slots();
+        move |hash, item| is_withheld(self.store.replica().slot(hash)) && !item.is_tombstone()
     }
 
     pub(crate) fn send_copies(

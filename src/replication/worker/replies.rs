@@ -272,14 +272,14 @@ impl<'a> ReplyBuilder<'a> {
         } else {
             MirrorTerms::default()
         };
-        let is_withheld = self.worker.withheld_slots();
-        let slot = self.worker.store().replica().slot(request.key.hash);
+        let is_withheld = self.worker.withheld_values();
+        let hash = request.key.hash;
         let mut hit = None;
         let position = self.replies.len();
         let executed =
             self.executor.execute(self.role, request, Some(placed), None, |&response, item| {
                 // A bridge tells no holder when it drops an item.
-                let terms = if is_withheld(slot) { MirrorTerms::default() } else { terms };
+                let terms = if is_withheld(hash, item) { MirrorTerms::default() } else { terms };
                 let terms = MirrorTerms { version: item.meta().version.0, ..terms };
                 let has_changed = terms.version != mirror.version;
                 let reply = Reply::ForMirror(response, has_changed.then_some(()), terms);
