@@ -166,9 +166,14 @@ impl Rpc {
             _ => CallOutcome::Lost,
         };
         let primary = NodeId(to.primary);
-        self.with_peer(primary, |peer| peer.answered_by_replica(to, outcome, now));
-        if link.node() == primary {
-            self.record_progress(link, now);
+        let is_from_primary = link.node() == primary;
+        self.with_peer(primary, |peer| {
+            peer.answered_by_replica(to, outcome, now);
+            if is_from_primary {
+                peer.record_progress(link, now);
+            }
+        });
+        if is_from_primary {
             self.peers.close_breaker(primary);
         }
     }
