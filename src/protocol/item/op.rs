@@ -68,6 +68,17 @@ impl<'a> Op<'a> {
         !matches!(self, Op::Get(Get { touch: None, .. }))
     }
 
+    /// Whether the item that the operation leaves behind may have the old value, or one made from it.
+    #[inline]
+    #[must_use]
+    pub fn builds_on_old_value(&self) -> bool {
+        match self {
+            Op::Get(_) | Op::Touch(_) | Op::Arithmetic(_) => true,
+            Op::Store(store) => matches!(store.mode, StoreMode::Append | StoreMode::Prepend),
+            Op::Delete(delete) => delete.invalidate && !delete.drop_value,
+        }
+    }
+
     /// Whether the operation [imports](StoreMode::Import) a value.
     #[inline]
     #[must_use]

@@ -72,29 +72,37 @@ fn a_write_returns_the_copies_that_its_reply_waits_for() {
 }
 
 #[test]
-fn a_touch_on_a_bridge_passes_on_no_contested_value() {
-    let scene = Scene::new();
-    let touch = b"touch k 0\r\n";
-    for request in [SET, touch] {
-        drop(scene.execute(request));
-        scene.take_copy();
+fn a_bridge_passes_on_nothing_that_builds_on_a_contested_value() {
+    let set = "set k 0 0 1\r\n5\r\n";
+    let requests = [
+        "touch k 0\r\n",
+        "incr k 1\r\n",
+        "decr k 1\r\n",
+        "append k 0 0 1\r\n0\r\n",
+        "prepend k 0 0 1\r\n1\r\n",
+        "md k I\r\n",
+    ];
+    for request in requests {
+        let scene = Scene::new();
+        let sends_value = |text: &str| {
+            drop(scene.execute(text.as_bytes()));
+            let frame = scene.link.take_outgoing();
+            let Ok(Message::Replicate(copies)) = Message::decode(&frame[FRAME_PREFIX_BYTES..])
+            else {
+                panic!("no copy was sent for {text:?}");
+            };
+            copies.items[0].body.is_some()
+        };
+        assert!(sends_value(set) && sends_value(request), "{request:?}");
+
+        let key = scene.worker.router().hashed(Key::new(b"k").unwrap());
+        let slot = scene.parts.store.replica().slot(key.hash);
+        scene.parts.trust.contest(slot, scene.worker.now());
+        assert!(!sends_value(request), "{request:?}");
+        scene.parts.repairs.stale.release_withheld();
+        assert!(scene.parts.repairs.stale.has(REPLICA, slot), "{request:?}");
+        assert!(sends_value(set), "a new value owes nothing to the contested one");
     }
-    let key = scene.worker.router().hashed(Key::new(b"k").unwrap());
-    let slot = scene.parts.store.replica().slot(key.hash);
-    scene.parts.trust.contest(slot, scene.worker.now());
-
-    drop(scene.execute(touch));
-    let frame = scene.link.take_outgoing();
-    let Ok(Message::Replicate(copies)) = Message::decode(&frame[FRAME_PREFIX_BYTES..]) else {
-        panic!("no copy was sent");
-    };
-    assert!(copies.items[0].body.is_none());
-    scene.parts.repairs.stale.release_withheld();
-    assert!(scene.parts.repairs.stale.has(REPLICA, slot));
-
-    // A new value owes nothing to the contested one.
-    drop(scene.execute(SET));
-    scene.take_copy();
 }
 
 #[test]

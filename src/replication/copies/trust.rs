@@ -25,6 +25,9 @@ pub struct Trust {
     /// By slot, because a bridge records the origin of every value.
     origins: [Mutex<Origins>; ORIGIN_SHARDS],
     bridged: Published<Vec<BridgedEpoch>>,
+    /// Whether `bridged` has any epoch, which saves requests loading it. Unlike `is_bridge`, it stays
+    /// set until the doubts are applied.
+    has_bridged: AtomicBool,
 }
 
 /// One of the [`Epochs::bridged_epochs`].
@@ -97,19 +100,23 @@ impl Trust {
 
     /// Returns a test for the slots whose items must stay on this node, because it may yet have to drop
     /// them. Call this before an item is read, and the test afterwards.
+    #[inline]
     pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
-        let bridged = self.bridged.load();
-        move |slot| {
-            bridged.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
-                let origins = &self.origins[slot as usize % ORIGIN_SHARDS];
-                journaled_slots.binary_search(&slot).is_ok()
-                    && origins
-                        .locked()
-                        .contested_slots(slot..=slot, id.writer.node, start_of_writes_at(*since))
-                        .next()
-                        .is_some()
-            })
-        }
+        let bridged = self.has_bridged.load(Ordering::Acquire).then(|| self.bridged.load());
+        move |slot| bridged.as_ref().is_some_and(|epochs| self.is_contested(slot, epochs))
+    }
+
+    #[cold]
+    fn is_contested(&self, slot: u32, epochs: &[BridgedEpoch]) -> bool {
+        let origins = &self.origins[slot as usize % ORIGIN_SHARDS];
+        epochs.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
+            journaled_slots.binary_search(&slot).is_ok()
+                && origins
+                    .locked()
+                    .contested_slots(slot..=slot, id.writer.node, start_of_writes_at(*since))
+                    .next()
+                    .is_some()
+        })
     }
 
     /// Call it after the doubts are applied.
@@ -123,7 +130,13 @@ impl Trust {
             since,
             journaled_slots: epoch.terms.journaled.iter().collect(),
         });
-        self.bridged.publish(bridged.collect());
+        self.publish_bridged(bridged.collect());
+    }
+
+    fn publish_bridged(&self, epochs: Vec<BridgedEpoch>) {
+        let has_bridged = !epochs.is_empty();
+        self.bridged.publish(epochs);
+        self.has_bridged.store(has_bridged, Ordering::Release);
     }
 
     /// Has this node bridge an epoch of node 2, during which node 3 sends it a value in this slot.
@@ -131,7 +144,7 @@ impl Trust {
     pub(crate) fn contest(&self, slot: u32, now: Timestamp) {
         let writer = ringcached_cluster::epochs::RunId { node: NodeId(2), started: 1 };
         let id = EpochId { writer, number: 1 };
-        self.bridged.publish(vec![BridgedEpoch { id, since: now, journaled_slots: vec![slot] }]);
+        self.publish_bridged(vec![BridgedEpoch { id, since: now, journaled_slots: vec![slot] }]);
         self.admits_rival(NodeId(3), 0, slot, now);
     }
 

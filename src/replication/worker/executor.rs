@@ -332,7 +332,7 @@ impl<'a> Executor<'a> {
         let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
         let worker = self.worker;
         let makes_version = !matches!(op, Op::Get(_) | Op::Touch(_));
-        let withheld = (!makes_version && !is_alone).then(|| worker.withheld_values());
+        let withheld = (!is_alone && op.builds_on_old_value()).then(|| worker.withheld_values());
         let result = self.store().apply_with_large_value(key, now, op, shared, |outcome, item| {
             has_changed = op.has_changed(outcome);
             if let Some(item) = item.filter(|item| has_changed || item.is_tombstone()) {
