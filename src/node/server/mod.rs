@@ -520,7 +520,8 @@ impl Running {
                 outbox: outbox.as_ref(),
                 epochs: epochs.as_ref(),
             };
-            info!("{}", warm.write(contents, warm_stop, &self.server.stopper));
+            let is_withheld = replication.trust.withheld_slots();
+            info!("{}", warm.write(contents, warm_stop, is_withheld, &self.server.stopper));
         }
         ended
     }

@@ -191,10 +191,14 @@ impl WarmRestart {
     }
 
     /// Writes the memory, which must not change any more. Returns what to log about it.
+    ///
+    /// The slots that the node withholds as a bridge are left out, because the next process would not
+    /// know that they may have old values.
     pub(crate) fn write(
         self,
         contents: WarmContents<'_>,
         mut stop_state: WarmStop,
+        is_withheld: impl Fn(u32) -> bool,
         stopper: &Stopper,
     ) -> String {
         let shown = self.path.display().to_string();
@@ -213,7 +217,7 @@ impl WarmRestart {
         let kept = stop_state.kept_slots();
         // A node that waits for a place on the ring holds on to what it had.
         let keeps_all = stop_state.is_joining && kept.is_empty();
-        let keeps = |slot| keeps_all || kept.contains(slot);
+        let keeps = |slot| (keeps_all || kept.contains(slot)) && !is_withheld(slot);
         let Self { path, draft, .. } = self;
         let written = write::write(contents, &header, now, wall, keeps, is_cut_short, draft.file());
         let kept = written.and_then(|written| {

@@ -452,7 +452,8 @@ impl Folder {
 
     /// Writes the memory of a node that ends.
     fn end(begun: LoadedMemory, store: &Store, stop_state: WarmStop) -> String {
-        begun.read.unwrap().discard().unwrap().write(only(store), stop_state, &Stopper::default())
+        let warm = begun.read.unwrap().discard().unwrap();
+        warm.write(only(store), stop_state, |_| false, &Stopper::default())
     }
 }
 
@@ -582,6 +583,22 @@ fn a_node_that_waits_for_its_slots_keeps_all_items() {
     let stop_state = WarmStop { is_joining: true, node: NodeId(99), ..stop_state(1) };
     Folder::end(folder.begin().unwrap(), &mixed(), stop_state);
     assert_eq!(all(&folder.begin().unwrap().store, NOW).len(), all(&mixed(), NOW).len());
+}
+
+#[test]
+fn the_slots_that_a_bridge_withholds_are_not_written() {
+    let store = mixed();
+    let slot_of = |key: &[u8]| store.replica().slot(KeyHash::new(SEED, key));
+    let is_withheld = |slot: u32| slot == slot_of(b"plain");
+    let mut expected = all(&store, NOW);
+    expected.retain(|key, _| !is_withheld(slot_of(key)));
+    let without_slots = WarmStop { is_joining: true, node: NodeId(99), ..stop_state(1) };
+    for state in [stop_state(1), without_slots] {
+        let folder = Folder::new();
+        let warm = folder.begin().unwrap().read.unwrap().discard().unwrap();
+        let said = warm.write(only(&store), state, is_withheld, &Stopper::default());
+        assert!(all(&folder.begin().unwrap().store, NOW).keys().eq(expected.keys()), "{said}");
+    }
 }
 
 #[test]

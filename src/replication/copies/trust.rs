@@ -101,7 +101,7 @@ impl Trust {
     /// Returns a test for the slots whose items must stay on this node, because it may yet have to drop
     /// them. Call this before an item is read, and the test afterwards.
     #[inline]
-    pub(crate) fn withheld_slots(&self) -> impl Fn(u32) -> bool {
+    pub fn withheld_slots(&self) -> impl Fn(u32) -> bool {
         let bridged = self.has_bridged.load(Ordering::Acquire).then(|| self.bridged.load());
         move |slot| bridged.as_ref().is_some_and(|epochs| self.is_contested(slot, epochs))
     }

@@ -48,8 +48,12 @@ impl World {
         store.flushes().prefix_floors_since(0, &mut |prefix, floor| {
             snapshot.prefix_floors.push((prefix.to_vec(), floor));
         });
+        let is_withheld = up.parts.trust.withheld_slots();
         let mut walk = FullWalk::default();
-        while store.replica().list(&mut walk, now, |_, key, found| {
+        while store.replica().list(&mut walk, now, |hash, key, found| {
+            if is_withheld(store.replica().slot(hash)) {
+                return;
+            }
             let meta = found.meta();
             let body = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();

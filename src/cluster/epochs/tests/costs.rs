@@ -96,3 +96,10 @@ fn a_bridge_passes_on_nothing_that_it_may_have_to_drop() {
     take_steps(&mut model, &[(0, Step::Fill), (1, Step::ReceiveItems)]);
     assert_eq!(model.hits(1), [0, 2, 3]);
 }
+
+#[test]
+fn the_warm_restart_of_a_bridge_costs_its_contested_slots() {
+    let mut model = bridge_with_an_old_value();
+    assert_eq!(model.run(&[(0, Stop)]), None);
+    assert_eq!(model.hits(0), [0, 2]);
+}

@@ -151,7 +151,7 @@ impl Node {
         })
     }
 
-    fn sendable(&self) -> Versions {
+    fn without_withheld(&self, items: Versions) -> Versions {
         let is_withheld = |key: usize| {
             self.epochs.bridged_epochs().any(|(epoch, since)| {
                 covers(Some(&epoch.terms.journaled), key)
@@ -161,8 +161,7 @@ impl Node {
                         .any(|slot| slot == key as u32 % 2)
             })
         };
-        let visible = self.visible();
-        std::array::from_fn(|key| if is_withheld(key) { 0 } else { visible[key] })
+        std::array::from_fn(|key| if is_withheld(key) { 0 } else { items[key] })
     }
 
     fn take(&mut self, from: usize, key: usize, version: u64, now: Timestamp) {
@@ -468,7 +467,8 @@ impl Model {
         for to in self.heard_by(at).collect::<Vec<_>>() {
             let sender = &self.nodes[at];
             if sender.epochs.terms_of(id(to)).takes_values {
-                let transfer = (at, sender.epochs.sequence(), sender.sendable());
+                let items = sender.without_withheld(sender.visible());
+                let transfer = (at, sender.epochs.sequence(), items);
                 self.nodes[to].transfers.push(transfer);
             }
         }
@@ -512,7 +512,7 @@ impl Model {
         let file = match how {
             Step::Stop => {
                 new.ghost_known = old.ghost_known;
-                let file = (old.epochs.save(), old.items);
+                let file = (old.epochs.save(), old.without_withheld(old.items));
                 new.snapshot.get_or_insert(file.clone());
                 Some(file)
             }
