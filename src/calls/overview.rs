@@ -20,6 +20,8 @@ pub struct ClusterOverview {
     pub epoch: Option<u64>,
     /// The settings in force; `None` before the first ring is known.
     pub settings: Option<ClusterSettings>,
+    /// Whether this node and the owners that are not down lack a majority.
+    pub is_in_minority: bool,
     /// While this node joins: the names of the nodes that it waits for.
     pub waits_for: Vec<Box<str>>,
     /// While this node joins: one sentence for each configured seed that cannot be found.

@@ -7,7 +7,9 @@ use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::Lifecycle;
 use crate::roster::ClientRoster;
 use ringcached_calls::{ClusterOverview, OverviewCell};
-use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState};
+use ringcached_cluster::{
+    Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState,
+};
 use ringcached_replication::ClusterClock;
 use ringcached_report::Fate;
 use ringcached_ring::NodeId;
@@ -68,6 +70,7 @@ impl StatusBoard {
             phase: known.rings().map(|rings| rings.phase),
             epoch: known.rings().map(|rings| rings.ring_epoch),
             settings: known.rings().map(RingState::settings),
+            is_in_minority: !known.has_majority(Member::is_live),
             waits_for: waits_for(known),
             join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),

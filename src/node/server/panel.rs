@@ -75,10 +75,19 @@ pub enum NotReady {
     Hung,
 }
 
-/// The node cannot hand over its slots.
+/// Why a node cannot hand over its slots. It goes on serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this node cannot hand over slots: it is not in a cluster, or has --drain-timeout 0")]
-pub struct NoDrain;
+pub enum NoDrain {
+    /// It never hands anything over.
+    #[error("this node cannot hand over slots: it is not in a cluster, or has --drain-timeout 0")]
+    Disabled,
+    /// A minority may have to drop what it was handed when a partition heals.
+    #[error(
+        "this node cannot reach a majority of the cluster, so a drain could lose keys: try again \
+         when the other nodes are back, or have been down for --grace"
+    )]
+    Minority,
+}
 
 impl NodeStatus {
     pub(crate) fn new(
@@ -337,8 +346,11 @@ impl NodeStatus {
     /// # Errors
     /// If the node cannot hand over its slots.
     pub fn drain(&self, by: &dyn fmt::Display) -> Result<(), NoDrain> {
-        let draining = self.draining.as_ref().ok_or(NoDrain)?;
+        let draining = self.draining.as_ref().ok_or(NoDrain::Disabled)?;
         if !draining.is_requested() {
+            if self.overviews.last().is_in_minority {
+                return Err(NoDrain::Minority);
+            }
             info!("drain requested by {by}");
         }
         draining.begin(HandOverScope::Drain);

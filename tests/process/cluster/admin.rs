@@ -168,6 +168,23 @@ fn a_drain_is_refused_if_draining_is_disabled() {
     assert_eq!(reply.status, 409, "{reply:?}");
 }
 
+#[test]
+#[ignore = "full suite"]
+fn a_drain_is_refused_in_a_minority() {
+    let mut cluster = Cluster::builder().nodes(3).profile("local").grace("10m").start();
+    wait_until_settled(&cluster);
+    for name in ["node-2", "node-1"] {
+        drop(cluster.pop());
+        wait_until("the node is marked down", || {
+            member(&cluster[0], name).is_some_and(|member| member["health"] == "down")
+        });
+    }
+    let (code, _, stderr) = run("drain --wait", &cluster[0]);
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("cannot reach a majority"), "{stderr}");
+    assert_eq!(get(&cluster[0], "/v1/drain").body["state"], "stays");
+}
+
 /// The exit code, and the output on both streams.
 fn run(command: &str, node: &Node) -> (i32, String, String) {
     let output = program(&format!("{command} --server {}", address(node))).output().unwrap();
