@@ -37,8 +37,8 @@ pub struct NodeReport {
     pub refuses_writes: bool,
     /// Whether transfers to other nodes are paused.
     pub transfers_paused: bool,
-    /// Grows while the node deletes items that it no longer owns, which a ring change waits for.
-    pub purge_steps: u64,
+    /// Grows while the node's transfers come further, or it deletes items that it no longer owns.
+    pub progress_steps: u64,
     /// Whether the node has lately synced items with other owners, or deleted some that it no longer owns.
     pub moves_keys: bool,
     /// Requests per second that the node executed, whichever node their clients are connected to.

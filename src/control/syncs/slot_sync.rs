@@ -105,6 +105,7 @@ impl SlotSync {
     pub(crate) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
         // The digests so far may come from an earlier generation.
         self.stop_comparison(node);
+        self.repairs.transfers.start_over(node);
         self.repairs.stale.mark(node, slots);
     }
 

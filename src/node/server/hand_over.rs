@@ -60,57 +60,18 @@ impl RunningHandOver {
     }
 }
 
-/// The furthest that each piece of work has come. A transfer that fails and starts again makes no
-/// progress until it gets further than before.
+/// The steps of progress that each node has last reported, by its ID.
 #[derive(Debug, Default)]
-struct HandOverProgress {
-    furthest: BTreeMap<WorkMeasure, u64>,
-}
-
-/// A figure that grows while some work advances.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum WorkMeasure {
-    /// The bytes that a transfer has sent.
-    Sent(TransferId),
-    /// How far a transfer has scanned, which it may do without sending. It counts trillionths, because
-    /// a repeated `fill` advances only within the last percent.
-    Scanned(TransferId),
-    /// The purge steps of the node with this ID and generation.
-    Purged(String, u64),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct TransferId {
-    ring_epoch: u64,
-    from: String,
-    to: String,
-    slots: u64,
-}
+struct HandOverProgress(BTreeMap<String, u64>);
 
 impl HandOverProgress {
-    /// Takes in a report, and returns whether any work has come further.
-    fn advance(&mut self, report: &ClusterReport) -> bool {
+    /// Takes in a report, and returns whether any node's work has come further.
+    fn advance(&mut self, cluster: &ClusterReport) -> bool {
         let mut has_advanced = false;
-        let mut reach = |measure, reached: u64| {
-            let furthest = self.furthest.entry(measure).or_default();
-            has_advanced |= reached > *furthest;
-            *furthest = reached.max(*furthest);
-        };
-        if let Some(ring) = &report.ring {
-            for transfer in &ring.transfers {
-                let id = TransferId {
-                    ring_epoch: ring.epoch,
-                    from: transfer.from.clone(),
-                    to: transfer.to.clone(),
-                    slots: transfer.slots,
-                };
-                reach(WorkMeasure::Sent(id.clone()), transfer.bytes);
-                reach(WorkMeasure::Scanned(id), (transfer.share_done * 1e12) as u64);
-            }
-        }
-        for member in &report.members {
-            let steps = member.report.as_ref().map_or(0, |report| report.purge_steps);
-            reach(WorkMeasure::Purged(member.node_id.clone(), member.generation), steps);
+        for member in &cluster.members {
+            let Some(report) = &member.report else { continue };
+            let before = self.0.insert(member.node_id.clone(), report.progress_steps);
+            has_advanced |= report.progress_steps > before.unwrap_or_default();
         }
         has_advanced
     }
@@ -119,41 +80,17 @@ impl HandOverProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringcached_report::{MemberReport, NodeReport, RingReport, TransferReport};
-
-    fn transfer(epoch: u64, bytes: u64, share_done: f64) -> ClusterReport {
-        let transfers = vec![TransferReport { bytes, share_done, ..TransferReport::default() }];
-        let ring = RingReport { epoch, transfers, ..RingReport::default() };
-        ClusterReport { ring: Some(ring), ..ClusterReport::default() }
-    }
+    use ringcached_report::{MemberReport, NodeReport};
 
     #[test]
-    fn a_transfer_advances_by_sending_or_by_scanning() {
+    fn a_step_is_progress_and_a_missing_report_or_a_restart_is_not() {
         let mut progress = HandOverProgress::default();
-        assert!(!progress.advance(&transfer(1, 0, 0.0)));
-        assert!(progress.advance(&transfer(1, 100, 0.0)));
-        assert!(progress.advance(&transfer(1, 100, 0.001)));
-        assert!(!progress.advance(&transfer(1, 100, 0.001)));
-        assert!(!progress.advance(&ClusterReport::default()));
-    }
-
-    #[test]
-    fn a_transfer_that_keeps_starting_again_makes_no_progress() {
-        let mut progress = HandOverProgress::default();
-        assert!(progress.advance(&transfer(1, 500, 0.5)));
-        assert!(!progress.advance(&transfer(1, 100, 0.1)));
-        assert!(!progress.advance(&transfer(1, 400, 0.4)));
-        assert!(progress.advance(&transfer(2, 100, 0.1)), "it belongs to another ring change");
-    }
-
-    #[test]
-    fn a_purge_is_progress_and_a_missing_report_is_not() {
-        let mut progress = HandOverProgress::default();
-        let advances = [Some(5), Some(9), None, Some(9)].map(|steps| {
-            let report = steps.map(|purge_steps| NodeReport { purge_steps, ..Default::default() });
+        let advances = [Some(5), Some(9), None, Some(9), Some(0), Some(1)].map(|steps| {
+            let report =
+                steps.map(|progress_steps| NodeReport { progress_steps, ..Default::default() });
             let members = vec![MemberReport { report, ..MemberReport::default() }];
             progress.advance(&ClusterReport { members, ..ClusterReport::default() })
         });
-        assert_eq!(advances, [true, true, false, false]);
+        assert_eq!(advances, [true, true, false, false, false, true]);
     }
 }

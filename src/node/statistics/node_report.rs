@@ -39,12 +39,15 @@ pub(crate) fn sample_counters(statistics: &Statistics) {
 fn sample(statistics: &Statistics, store: StoreStats, at: Duration) -> CounterSample {
     let [clients, peers] = statistics.requests.totals();
     let (items_sent, _) = statistics.repairs.transfers.counts();
-    let rebalance_steps =
-        items_sent + statistics.repairs.transfers.advances() + statistics.repairs.purges.steps();
+    let rebalance_steps = items_sent + progress_steps(statistics);
     let latencies = CommandLatencies::all(&statistics.requests.latencies).collect();
     let namespaces = statistics.namespaces.totals_by_number(&statistics.store);
     let failures = FailureTotals::new(&clients, &statistics.connection_count(), at);
     CounterSample { at, clients, peers, rebalance_steps, failures, store, namespaces, latencies }
+}
+
+fn progress_steps(statistics: &Statistics) -> u64 {
+    statistics.repairs.transfers.advances() + statistics.repairs.purges.steps()
 }
 
 /// Finds the largest values again, which may take a while.
@@ -134,7 +137,7 @@ fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
         nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
         join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
         refuses_writes: statistics.authority.lacks_write_quorum(),
-        purge_steps: statistics.repairs.purges.steps(),
+        progress_steps: progress_steps(statistics),
         transfers_paused: statistics.repairs.transfers.is_paused(),
         ..report
     }

@@ -28,57 +28,70 @@ struct TransferState {
     /// The periodic check, until the transfer thread takes it.
     check: BTreeMap<NodeId, SyncScope>,
     check_state: CheckState,
-    running: BTreeMap<NodeId, RunningTransfer>,
+    tracked: BTreeMap<NodeId, TrackedTransfer>,
     /// How often the present ring change has repeated its `fill`. None while the ring is settled.
     repeats: Option<u32>,
-    /// The greatest progress of any transfer to each node in the present ring change.
-    furthest: BTreeMap<NodeId, f64>,
     advances: u64,
 }
 
 impl TransferState {
-    /// The progress of a transfer. In a ring change, a retry stands still until it has caught up.
-    fn progress_of(&self, transfer: &RunningTransfer) -> TransferProgress {
-        let mut progress = transfer.shown();
-        if transfer.repeats.is_some()
-            && let Some(&furthest) = self.furthest.get(&progress.to)
-        {
-            progress.share_done = progress.share_done.max(furthest);
-        }
-        progress
+    fn running(&mut self, to: NodeId) -> Option<&mut TrackedTransfer> {
+        self.tracked.get_mut(&to).filter(|transfer| transfer.outcome.is_none())
     }
 
     fn forget_ring_change(&mut self) {
         self.repeats = None;
-        self.furthest.clear();
-        self.running.retain(|_, transfer| !transfer.awaits_retry);
+        self.tracked.retain(|_, transfer| transfer.outcome.is_none());
+        for transfer in self.tracked.values_mut() {
+            transfer.repeats = None;
+        }
     }
 }
 
+/// The last attempt of a transfer, and the furthest that any of its attempts has come.
 #[derive(Debug)]
-struct RunningTransfer {
+struct TrackedTransfer {
+    /// Its share never falls, so a retry stands still until it has caught up.
     progress: TransferProgress,
-    /// The ring change's repeats when the transfer began.
+    /// The most that an attempt has sent. The share can stand still for long while items are sent.
+    bytes_max: u64,
+    /// The ring change's repeats when the attempt began.
     repeats: Option<u32>,
-    /// Its last attempt has failed, and the next has not begun.
-    awaits_retry: bool,
+    /// None while the attempt is running.
+    outcome: Option<TransferOutcome>,
 }
 
 /// The part of a ring change's progress that is set aside for repeats of its `fill`. They have little
 /// to send, because the data has moved already.
 const REPEATS_SHARE: f64 = 0.01;
 
-impl RunningTransfer {
-    /// The progress for operators, in which each `fill` goes on where the last one has ended. It has
-    /// to keep growing, because a drain gives up if it stands still.
-    fn shown(&self) -> TransferProgress {
-        let Some(repeats) = self.repeats else { return self.progress };
-        let done_after =
-            |fills: u32| if fills == 0 { 0.0 } else { 1.0 - REPEATS_SHARE / f64::from(fills) };
-        let start = done_after(repeats);
-        let share_done = start + (done_after(repeats + 1) - start) * self.progress.share_done;
-        TransferProgress { share_done, ..self.progress }
+impl TrackedTransfer {
+    /// Takes in the finished part of the attempt, and returns whether the transfer has come further.
+    /// That estimate dips when a pass lists more items ahead, or when the store grows.
+    fn advance(&mut self, estimate: f64, elapsed: Duration) -> bool {
+        let reached = share_of_all_fills(self.repeats, estimate);
+        let progress = &mut self.progress;
+        let has_advanced = reached > progress.share_done || progress.bytes > self.bytes_max;
+        progress.share_done = progress.share_done.max(reached);
+        self.bytes_max = self.bytes_max.max(progress.bytes);
+
+        let took_s = elapsed.as_secs_f64();
+        progress.bytes_per_s = (progress.bytes as f64 / took_s.max(0.001)) as u64;
+        if estimate > 0.0 {
+            progress.left_s = Some(took_s * (1.0 - estimate).max(0.0) / estimate);
+        }
+        has_advanced
     }
+}
+
+/// Scales the share of one attempt so that each `fill` of a ring change goes on where the last one has
+/// ended. The result has to keep growing, because a drain gives up if it stands still.
+fn share_of_all_fills(repeats: Option<u32>, share: f64) -> f64 {
+    let Some(repeats) = repeats else { return share };
+    let done_after =
+        |fills: u32| if fills == 0 { 0.0 } else { 1.0 - REPEATS_SHARE / f64::from(fills) };
+    let start = done_after(repeats);
+    start + (done_after(repeats + 1) - start) * share
 }
 
 /// What has become of the last periodic check.
@@ -117,16 +130,6 @@ impl TransferProgress {
     #[must_use]
     pub fn new(to: NodeId, slots: u32) -> Self {
         Self { to, slots, share_done: 0.0, items: 0, bytes: 0, bytes_per_s: 0, left_s: None }
-    }
-
-    /// Updates the estimate after a part of the memory was scanned.
-    fn update_progress(&mut self, share_done: f64, elapsed: Duration) {
-        let took_s = elapsed.as_secs_f64();
-        // The estimate dips when a pass lists more items ahead, or when the store grows.
-        let share_done = share_done.max(self.share_done);
-        self.share_done = share_done;
-        self.bytes_per_s = (self.bytes as f64 / took_s.max(0.001)) as u64;
-        self.left_s = (share_done > 0.0).then(|| took_s * (1.0 - share_done).max(0.0) / share_done);
     }
 }
 
@@ -174,14 +177,26 @@ impl Transfers {
         self.state.locked().check_state
     }
 
-    /// Ends an attempt. In a ring change, one that has failed stays listed, or it would look finished.
+    /// Ends an attempt. The next one goes on from there if this one was lost, or is part of a ring change.
     pub(crate) fn end(&self, to: NodeId, outcome: TransferOutcome) {
         let mut state = self.state.locked();
-        if outcome == TransferOutcome::Done || state.repeats.is_none() {
-            state.running.remove(&to);
-        } else if let Some(transfer) = state.running.get_mut(&to) {
-            transfer.awaits_retry = true;
+        let Some(transfer) = state.running(to) else { return };
+        if outcome == TransferOutcome::Lost || transfer.repeats.is_some() {
+            transfer.outcome = Some(outcome);
             transfer.progress.left_s = None;
+        } else {
+            state.tracked.remove(&to);
+        }
+    }
+
+    /// Has the next transfer to a node count as new work and not as a retry, as after its restart. The
+    /// share of a ring change stays.
+    pub fn start_over(&self, to: NodeId) {
+        let mut state = self.state.locked();
+        let Some(transfer) = state.tracked.get_mut(&to) else { return };
+        transfer.bytes_max = 0;
+        if transfer.outcome.is_some() && transfer.repeats.is_none() {
+            state.tracked.remove(&to);
         }
     }
 
@@ -202,11 +217,17 @@ impl Transfers {
         self.is_paused.load(Ordering::Relaxed)
     }
 
-    /// The progress of each running transfer.
+    /// The progress of each running transfer. In a ring change, one that has failed stays listed, or it
+    /// would look finished.
     #[must_use]
     pub fn progress(&self) -> Vec<TransferProgress> {
         let state = self.state.locked();
-        state.running.values().map(|transfer| state.progress_of(transfer)).collect()
+        let listed = state.tracked.values().filter(|transfer| match transfer.outcome {
+            None => true,
+            Some(TransferOutcome::Done) => false,
+            Some(TransferOutcome::Refused | TransferOutcome::Lost) => state.repeats.is_some(),
+        });
+        listed.map(|transfer| transfer.progress).collect()
     }
 
     /// The current rate limit, if a transfer is running and a limit applies.
@@ -223,9 +244,18 @@ impl Transfers {
     pub fn begin(&self, running: impl Iterator<Item = TransferProgress>) {
         let mut state = self.state.locked();
         let repeats = state.repeats;
-        for progress in running {
-            let transfer = RunningTransfer { progress, repeats, awaits_retry: false };
-            state.running.insert(progress.to, transfer);
+        for mut progress in running {
+            progress.share_done = share_of_all_fills(repeats, progress.share_done);
+            let mut bytes_max = 0;
+            if let Some(last) = state.tracked.get(&progress.to) {
+                progress.share_done = progress.share_done.max(last.progress.share_done);
+                // Bytes are only comparable between attempts that have as much to send.
+                if last.progress.slots == progress.slots {
+                    bytes_max = last.bytes_max;
+                }
+            }
+            let transfer = TrackedTransfer { progress, bytes_max, repeats, outcome: None };
+            state.tracked.insert(progress.to, transfer);
         }
     }
 
@@ -253,21 +283,16 @@ impl Transfers {
         share_done: f64,
         elapsed: Duration,
     ) {
-        let state = &mut *self.state.locked();
+        let mut state = self.state.locked();
         for node in nodes {
-            let Some(transfer) = state.running.get_mut(&node) else { continue };
-            transfer.progress.update_progress(share_done, elapsed);
-            let reached = transfer.shown().share_done;
-            let furthest = state.furthest.get(&node).copied().unwrap_or_default();
-            if transfer.repeats.is_some() && reached > furthest {
-                state.furthest.insert(node, reached);
+            if state.running(node).is_some_and(|transfer| transfer.advance(share_done, elapsed)) {
                 state.advances += 1;
             }
         }
     }
 
-    /// How often a transfer of a ring change has come further, even without sending anything. One that
-    /// fails and starts again counts only once it gets further than before.
+    /// How often a transfer has come further, by sending or by scanning. One that fails and starts again
+    /// counts only once it gets further than before.
     #[must_use]
     pub fn advances(&self) -> u64 {
         self.state.locked().advances
@@ -280,8 +305,7 @@ impl Transfers {
             let (items, bytes) = call.size();
             self.items.fetch_add(items as u64, Ordering::Relaxed);
             self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            if let Some(RunningTransfer { progress, .. }) = state.running.get_mut(&call.receiver())
-            {
+            if let Some(TrackedTransfer { progress, .. }) = state.running(call.receiver()) {
                 progress.items += items as u64;
                 progress.bytes += bytes as u64;
             }
@@ -339,12 +363,36 @@ mod tests {
 
     #[test]
     fn progress_never_runs_backwards() {
-        let mut progress = TransferProgress::new(NodeId(2), 1);
+        let transfers = Transfers::default();
+        let to = NodeId(2);
+        transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
         let percentages = [0.5, 0.25, 0.75].map(|estimate| {
-            progress.update_progress(estimate, Duration::from_secs(1));
-            (progress.share_done * 100.0) as u64
+            transfers.update_progress(std::iter::once(to), estimate, Duration::from_secs(1));
+            (transfers.progress()[0].share_done * 100.0) as u64
         });
         assert_eq!(percentages, [50, 50, 75]);
+    }
+
+    #[test]
+    fn a_catch_up_that_keeps_starting_again_makes_no_progress() {
+        let transfers = Transfers::default();
+        let to = NodeId(2);
+        let advances = |bytes: u64, scanned: f64| {
+            let before = transfers.advances();
+            transfers
+                .begin(std::iter::once(TransferProgress { bytes, ..TransferProgress::new(to, 1) }));
+            transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
+            transfers.end(to, TransferOutcome::Lost);
+            transfers.advances() > before
+        };
+        assert!(!advances(0, 0.0));
+        assert!(advances(500, 0.5));
+        assert!(!advances(100, 0.1));
+        assert!(!advances(400, 0.4));
+        assert!(advances(600, 0.4), "it has sent more");
+        assert!(advances(0, 0.6), "it has scanned further");
+        transfers.start_over(to);
+        assert!(advances(0, 0.1), "the receiver has restarted");
     }
 
     #[test]
@@ -354,6 +402,7 @@ mod tests {
         let scan_until = |scanned: f64| {
             transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
             transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
+            transfers.end(to, TransferOutcome::Lost);
             transfers.advances()
         };
         transfers.begin_ring_change();
@@ -370,10 +419,12 @@ mod tests {
         let to = NodeId(2);
         let run = || {
             transfers.begin(std::iter::once(TransferProgress::new(to, 1)));
-            [0.0, 0.5, 1.0].map(|scanned| {
+            let shares = [0.0, 0.5, 1.0].map(|scanned| {
                 transfers.update_progress(std::iter::once(to), scanned, Duration::from_secs(1));
                 (transfers.progress()[0].share_done * 1e4).round() as u64
-            })
+            });
+            transfers.end(to, TransferOutcome::Done);
+            shares
         };
         transfers.begin_ring_change();
         assert_eq!(run(), [0, 4950, 9900]);
