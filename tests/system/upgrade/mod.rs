@@ -74,12 +74,16 @@ fn check_log(log: &str) {
     }
 }
 
-/// Runs `status` of one release against a node of another.
-fn check_status(program: &Path, node: &Node) {
+/// Runs `status` and `ring show` of one release against a node of another.
+fn check_commands(program: &Path, node: &Node) {
     let admin = node.ready()["admin"].as_str().unwrap();
     let shown = Command::new(program).args(["status", "--server", admin]).output().unwrap();
     let shown = String::from_utf8(shown.stdout).unwrap();
     assert!(NAMES.iter().all(|name| shown.contains(&format!("\n{name}"))), "{shown}");
+    // This one reads the ring as the Rust client does.
+    let server = node.address().to_string();
+    let ring = Command::new(program).args(["ring", "show", "--server", &server]).output().unwrap();
+    assert!(ring.status.success(), "{ring:?}");
 }
 
 #[test]
@@ -92,8 +96,8 @@ fn a_rolling_upgrade_loses_nothing() {
         for (at, program) in [(0, new), (1, new), (2, new), (0, &old), (0, new)] {
             load.wait_for_writes(SOME_WRITES);
             cluster.restart(at, program);
-            check_status(&old, &cluster.nodes[at]);
-            check_status(new, &cluster.nodes[2]);
+            check_commands(&old, &cluster.nodes[at]);
+            check_commands(new, &cluster.nodes[2]);
         }
         load.wait_for_writes(SOME_WRITES);
     });
