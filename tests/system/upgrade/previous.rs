@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-/// The commit of the previous release.
-const PREVIOUS: &str = "15afaa54df6d65c643a4c9f3134933b3fa26bd9e";
+/// Prints the commit of the previous release.
+const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/baseline");
 
 /// This variable names a program to use instead.
 const READY_PROGRAM: &str = "PREVIOUS_RINGCACHED";
@@ -19,9 +19,10 @@ pub(crate) fn program() -> PathBuf {
     if let Some(program) = env::var_os(READY_PROGRAM) {
         return program.into();
     }
-    let source = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("previous-{PREVIOUS}"));
+    let commit = run(&mut Command::new(BASELINE));
+    let source = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("previous-{commit}"));
     if !source.exists() {
-        extract(&source);
+        extract(&commit, &source);
     }
     // The versions in the lock file change, and those of the dependencies stay.
     cargo_in(&source, &format!("build --bin {NAME}"));
@@ -29,22 +30,22 @@ pub(crate) fn program() -> PathBuf {
 }
 
 /// Writes the source of the commit into a folder. That needs the history of the repository.
-fn extract(source: &Path) {
+fn extract(commit: &str, source: &Path) {
     let archive = source.with_extension("tar");
     let draft = source.with_extension("draft");
     let _ = fs::remove_dir_all(&draft);
     fs::create_dir_all(&draft).unwrap();
     let mut git = Command::new("git");
-    git.args(["archive", "--output"]).arg(&archive).arg(PREVIOUS);
+    git.args(["archive", "--output"]).arg(&archive).arg(commit);
     run(git.current_dir(env!("CARGO_MANIFEST_DIR")));
     run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&draft));
     let manifest = draft.join("Cargo.toml");
-    fs::write(&manifest, adapted(&fs::read_to_string(&manifest).unwrap())).unwrap();
+    fs::write(&manifest, adapted(&fs::read_to_string(&manifest).unwrap(), commit)).unwrap();
     fs::rename(&draft, source).unwrap();
 }
 
 /// The manifest of a program that can be built beside this release.
-fn adapted(manifest: &str) -> String {
+fn adapted(manifest: &str, commit: &str) -> String {
     let program = |name: &str| format!("[[bin]]\nname = \"{name}\"");
     // With today's profiles, it shares most dependencies with the build of the tests.
     let (package, _) = split_off_profiles(manifest);
@@ -53,7 +54,7 @@ fn adapted(manifest: &str) -> String {
     let adapt = |line: &str| match line.split_once(" = ") {
         // With equal versions, cargo would take the crates of one commit for those of another.
         Some(("version", version)) => {
-            format!("version = \"{}+previous.{PREVIOUS:.8}\"\n", version.trim_matches('"'))
+            format!("version = \"{}+previous.{commit:.8}\"\n", version.trim_matches('"'))
         }
         Some(("default-run", _)) => String::new(),
         _ => format!("{line}\n"),
@@ -66,7 +67,8 @@ fn split_off_profiles(manifest: &str) -> (&str, &str) {
 }
 
 #[track_caller]
-fn run(command: &mut Command) {
+fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|why| panic!("{command:?}: {why}"));
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
