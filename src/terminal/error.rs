@@ -97,3 +97,16 @@ impl Display for CliError {
         f.write_str(&self.message)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exit_codes_never_change() {
+        let common = [Exit::Ok, Exit::Failed, Exit::Usage, Exit::CannotConnect, Exit::TimedOut];
+        assert_eq!(common.map(|exit| exit as u8), [0, 1, 2, 3, 4]);
+        let verdicts = [Exit::Rebalancing, Exit::Degraded, Exit::Critical];
+        assert_eq!(verdicts.map(|exit| exit as u8), [5, 6, 7]);
+    }
+}

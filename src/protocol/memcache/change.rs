@@ -126,4 +126,17 @@ mod tests {
             assert_eq!(ChangeNotice::parse(line.as_bytes()), None, "{line}");
         }
     }
+
+    /// A near cache of another release can read no other line.
+    #[test]
+    fn the_text_of_notices_never_changes() {
+        for (notice, bucket) in [
+            (ChangeNotice::Bucket(KeyBucket::of(b"key")), "192424"),
+            (ChangeNotice::Prefix(PrefixBucket::of(b"app:")), "all prefix=4:245147"),
+            (ChangeNotice::All, "all"),
+            (ChangeNotice::None, "none"),
+        ] {
+            assert_eq!(notice.to_string(), format!("type=changed bucket={bucket}"));
+        }
+    }
 }
