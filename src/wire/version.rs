@@ -11,11 +11,15 @@
 //!
 //! | to change | do this |
 //! |---|---|
-//! | a [`Message`](super::Message) | Leave it and the types in it as they are, and add a new one to the end. Count it in `MESSAGES`, under a new version. |
-//! | the [`Hello`](super::Hello) or the [`NodeInfo`](ringcached_cluster::NodeInfo) | Add fields to the end. Older nodes ignore them, and pass those of a node info on. |
+//! | a [`Message`](super::Message) | Leave it and the types in it as they are, and add a new one to the end. Count it in `MESSAGES`, under a new version. A link refuses it for an older peer, so check its version and keep sending the old message there. |
+//! | the [`Hello`](super::Hello) or the [`NodeInfo`](ringcached_cluster::NodeInfo) | Add fields to the end, and accept their absence. Older nodes ignore them, and pass up to 64 bytes of them on in a node info. |
 //! | a [`GossipMessage`](super::gossip::GossipMessage) | Add a new one to the end. Older nodes drop it, so none may depend on it. |
-//! | a rule by which nodes decide alike, such as who coordinates or owns a key | Let each node announce its version in its info. Apply the new rule once all members have the version. |
-//! | the warm file | Read the new format in one release, and write it from the next one on. |
+//! | a rule by which nodes decide alike, such as who coordinates | Add the protocol version to the node info, where its absence means 1. Apply the new rule once all members have the version. |
+//! | the settings of a namespace | Leave a new setting out of the text while it has its default, so that the fingerprint stays. |
+//! | a report in JSON | Add fields with a default. Add no variant to an enum without `#[serde(other)]`: older nodes would refuse the whole report. |
+//! | `stats ring` | Add lines. Give the existing ones no new kind of value. |
+//! | the notices of `watch changes` | Send a new kind only to clients that ask for it. |
+//! | the warm file, or the epochs and the outbox in it | Read the new format in one minor release, and write it from the next one on. |
 //!
 //! `tests/versions.rs` checks the bytes, and `tests/system/upgrade` two releases in one cluster.
 

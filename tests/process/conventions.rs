@@ -169,6 +169,17 @@ fn defined_type(line: &str) -> Option<&str> {
     rest.split(|c: char| !c.is_alphanumeric()).next()
 }
 
+#[test]
+fn the_compatibility_page_names_tests_that_exist() {
+    let page = Source::read("docs/compatibility.md").text;
+    let (_, section) = page.split_once("## How this is tested").unwrap();
+    let files = ["src", "tests"].into_iter().flat_map(sources);
+    let code: String = files.map(|source| source.text).collect();
+    for name in section.split('`').skip(1).step_by(2).filter(|span| span.contains('_')) {
+        assert!(code.contains(&format!("fn {name}()")), "there is no test {name}");
+    }
+}
+
 /// A file, by its path from the top of the repository.
 struct Source {
     path: String,
