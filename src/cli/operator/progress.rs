@@ -2,7 +2,8 @@
 
 use super::Operator;
 use super::rebalance::{
-    SilentMember, paused_nodes, phase, report_silent, request_progress, silent_members, state,
+    NO_ACTIVITY, SilentMember, activity, paused_nodes, report_silent, request_progress,
+    silent_members,
 };
 use ringcached_report::{RingReport, TransferReport};
 use ringcached_terminal::progress::ProgressDisplay;
@@ -14,26 +15,26 @@ use std::time::Duration;
 /// Interval between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Shows the progress until there is neither a transfer nor a ring change.
+/// Shows the progress until there is no more [`activity`].
 pub(super) fn watch_progress(operator: &Operator) -> Result<Exit, CliError> {
     let mut progress = ProgressDisplay::new(None);
     let mut share = Share::default();
     loop {
         let (report, ring) = request_progress(operator)?;
         let silent = silent_members(&report);
-        if ring.transfers.is_empty() && phase(&ring).is_none() {
+        let Some(summary) = activity(&report, &ring) else {
             drop(progress);
-            output::note(state(&ring));
+            output::note(NO_ACTIVITY);
             return Ok(report_silent(&silent));
-        }
-        progress.start_step(progress_text(&ring, paused_nodes(&report).len()));
+        };
+        progress.start_step(progress_text(&ring, &summary, paused_nodes(&report).len()));
         progress.set_done(share.of(&ring, &silent));
         thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Summarizes the transfers in one line.
-fn progress_text(ring: &RingReport, paused: usize) -> String {
+/// Summarizes the transfers in one line, which shows the `summary` while there are none.
+fn progress_text(ring: &RingReport, summary: &str, paused: usize) -> String {
     let sum = |part: fn(&TransferReport) -> u64| {
         numbers::binary_bytes(ring.transfers.iter().map(part).sum())
     };
@@ -46,7 +47,7 @@ fn progress_text(ring: &RingReport, paused: usize) -> String {
         nodes => format!(", {} paused", numbers::counted(nodes, "node")),
     };
     match ring.transfers.len() {
-        0 => format!("{}{paused}", state(ring)),
+        0 => format!("{summary}{paused}"),
         count => {
             format!("{}, {sent} sent, {rate}/s{left}{paused}", numbers::counted(count, "transfer"))
         }
@@ -137,8 +138,9 @@ mod tests {
 
     #[test]
     fn a_line_says_what_moves_or_for_what_owners_wait() {
-        let line = progress_text(&ring(1, &[("b", 9, 0.5), ("c", 9, 0.5)]), 1);
+        let summary = "Rebalancing: phase fill";
+        let line = progress_text(&ring(1, &[("b", 9, 0.5), ("c", 9, 0.5)]), summary, 1);
         assert_eq!(line, "2 transfers, 2.0 MiB sent, 1.0 MiB/s, 3s left, 1 node paused");
-        assert_eq!(progress_text(&ring(1, &[]), 0), "Rebalancing: phase fill");
+        assert_eq!(progress_text(&ring(1, &[]), summary, 0), summary);
     }
 }

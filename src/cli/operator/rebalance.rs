@@ -3,7 +3,7 @@
 use super::progress::watch_progress;
 use super::{Operator, ReportArgs, name};
 use clap::{Args, Subcommand};
-use ringcached_report::{ClusterReport, MemberReport, RingReport};
+use ringcached_report::{ClusterReport, MemberReport, MemberState, RingReport};
 use ringcached_terminal::numbers::{binary_bytes, percent, seconds, thousands};
 use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
 use ringcached_terminal::{CliError, Exit};
@@ -45,6 +45,7 @@ const CONCURRENT_REQUESTS: usize = 32;
 struct RebalanceView {
     owners_change: bool,
     phase: Option<String>,
+    joining_or_leaving: Vec<String>,
     paused: Vec<String>,
     unreached: Vec<SilentMember>,
     moves: TextTable,
@@ -89,7 +90,7 @@ pub(super) fn request_progress(
 }
 
 /// The phase of the ring change, if there is one.
-pub(super) fn phase(ring: &RingReport) -> Option<String> {
+fn phase(ring: &RingReport) -> Option<String> {
     let is_changing = !["", "settled"].contains(&&*ring.phase);
     is_changing.then(|| output::escape_invisible(&ring.phase))
 }
@@ -129,13 +130,14 @@ fn status(operator: &Operator, format: Format) -> Result<Exit, CliError> {
     let view = RebalanceView {
         owners_change: phase.is_some(),
         phase,
+        joining_or_leaving: joining_or_leaving(&report).map(name).collect(),
         paused: paused_nodes(&report),
         unreached,
         moves: table(&ring),
     };
     output::print_table(&view.moves, &view, format)?;
     if format.is_for_people() {
-        output::note(state(&ring));
+        output::note(activity(&report, &ring).as_deref().unwrap_or(NO_ACTIVITY));
     }
     if !view.paused.is_empty() {
         output::note(format_args!("Paused on: {}", view.paused.join(", ")));
@@ -143,13 +145,31 @@ fn status(operator: &Operator, format: Format) -> Result<Exit, CliError> {
     Ok(report_silent(&view.unreached))
 }
 
-/// Summarizes the state in one line.
-pub(super) fn state(ring: &RingReport) -> String {
-    match phase(ring) {
-        Some(phase) => format!("Rebalancing: phase {phase}"),
-        None if ring.transfers.is_empty() => "No rebalance in progress".to_owned(),
-        None => "Resynchronizing copies".to_owned(),
+/// What to say if there is no [`activity`].
+pub(super) const NO_ACTIVITY: &str = "No rebalance in progress";
+
+/// Summarizes the rebalancing in one line, if there is any.
+pub(super) fn activity(report: &ClusterReport, ring: &RingReport) -> Option<String> {
+    if let Some(phase) = phase(ring) {
+        return Some(format!("Rebalancing: phase {phase}"));
     }
+    if !ring.transfers.is_empty() {
+        return Some("Resynchronizing copies".to_owned());
+    }
+    // The ring stays settled until the links to a new node are up and the next ring is built.
+    let changes: Vec<String> = joining_or_leaving(report)
+        .map(|member| format!("{} is {}", name(member), member.state.name()))
+        .collect();
+    (!changes.is_empty()).then(|| format!("Rebalancing: {}", changes.join(", ")))
+}
+
+/// The members that join or leave, except for those that are known to be kept out.
+fn joining_or_leaving(report: &ClusterReport) -> impl Iterator<Item = &MemberReport> {
+    report.members.iter().filter(|member| {
+        matches!(member.state, MemberState::Joining | MemberState::Leaving)
+            && member.incompatible.is_none()
+            && member.report.as_ref().is_none_or(|report| report.join_troubles.is_empty())
+    })
 }
 
 fn table(ring: &RingReport) -> TextTable {
@@ -214,4 +234,25 @@ fn request_all(
         });
     }
     answers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_or_a_drain_is_in_progress_before_its_ring_change_begins() {
+        let shown = |phase: &str, state, incompatible| {
+            let name = Some("d".to_owned());
+            let members = vec![MemberReport { name, state, incompatible, ..Default::default() }];
+            let ring = RingReport { phase: phase.to_owned(), ..RingReport::default() };
+            activity(&ClusterReport { members, ..ClusterReport::default() }, &ring)
+                .unwrap_or_default()
+        };
+        assert_eq!(shown("settled", MemberState::Joining, None), "Rebalancing: d is joining");
+        assert_eq!(shown("settled", MemberState::Leaving, None), "Rebalancing: d is leaving");
+        assert_eq!(shown("fill", MemberState::Joining, None), "Rebalancing: phase fill");
+        assert_eq!(shown("settled", MemberState::Serving, None), "");
+        assert_eq!(shown("settled", MemberState::Joining, Some("another seed".to_owned())), "");
+    }
 }
