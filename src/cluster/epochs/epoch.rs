@@ -133,8 +133,14 @@ impl EpochTerms {
 }
 
 /// Slots in run-length encoding: pairs of bytes that say how many to skip and how many to take.
+///
+/// Thousands of short runs would crowd the journals out of the log. If a bitmap is shorter, the list is
+/// [`BITMAP_MARK`] and then one bit for each slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotList(Arc<[u8]>);
+
+/// No run skips nothing and takes nothing.
+const BITMAP_MARK: &[u8] = &[0, 0];
 
 impl SlotList {
     /// Encodes slots, of which each has to be greater than the one before.
@@ -152,13 +158,25 @@ impl SlotList {
                 }
             }
         }
-        Self(bytes.into())
+        let runs = Self(bytes.into());
+        let bitmap_bytes = next.div_ceil(8) as usize;
+        if runs.0.len() <= BITMAP_MARK.len() + bitmap_bytes {
+            return runs;
+        }
+        let mut bitmap = vec![0; bitmap_bytes];
+        for slot in runs.iter() {
+            bitmap[slot as usize / 8] |= 1 << (slot % 8);
+        }
+        Self([BITMAP_MARK, &bitmap].concat().into())
     }
 
     /// Returns none if the list goes beyond the slots that any ring can have.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let end: u64 = bytes.iter().copied().map(u64::from).sum();
+        let end = match bytes.strip_prefix(BITMAP_MARK) {
+            Some(bitmap) => 8 * bitmap.len() as u64,
+            None => bytes.iter().copied().map(u64::from).sum(),
+        };
         (end <= 1 << ringcached_ring::SLOT_BITS_MAX).then(|| Self(bytes.into()))
     }
 
@@ -176,11 +194,44 @@ impl SlotList {
 
     /// The slots, in order.
     pub fn iter(&self) -> impl Iterator<Item = u32> {
+        let (runs, bitmap) = match self.0.strip_prefix(BITMAP_MARK) {
+            Some(bitmap) => (&[][..], bitmap),
+            None => (&*self.0, &[][..]),
+        };
+        let is_set = |&slot: &u32| bitmap[slot as usize / 8] & 1 << (slot % 8) != 0;
         let mut next = 0;
-        self.0.as_chunks().0.iter().flat_map(move |&[skipped, taken]| {
+        let in_runs = runs.as_chunks().0.iter().flat_map(move |&[skipped, taken]| {
             let first = next + u32::from(skipped);
             next = first + u32::from(taken);
             first..next
-        })
+        });
+        in_runs.chain((0..8 * bitmap.len() as u32).filter(is_set))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_list_takes_the_shorter_encoding() {
+        for (step, bytes) in [(1, 516), (2, 8194), (7, 8194), (64, 2048)] {
+            let slots = (0..1 << 16).step_by(step);
+            let list = SlotList::of_ascending(slots.clone());
+            assert_eq!(list.bytes().len(), bytes, "one slot in {step}");
+            assert!(SlotList::from_bytes(list.bytes()).unwrap().iter().eq(slots));
+        }
+    }
+
+    #[test]
+    fn the_bytes_of_a_bitmap_never_change() {
+        assert_eq!(SlotList::of_ascending([0, 2, 4, 9]).bytes(), [0, 0, 0b1_0101, 0b10]);
+    }
+
+    #[test]
+    fn a_bitmap_longer_than_any_ring_is_refused() {
+        let longest = BITMAP_MARK.len() + (1 << ringcached_ring::SLOT_BITS_MAX) / 8;
+        assert!(SlotList::from_bytes(&vec![0; longest]).is_some());
+        assert!(SlotList::from_bytes(&vec![0; longest + 1]).is_none());
     }
 }
