@@ -9,7 +9,6 @@ mod demo;
 mod getopt;
 mod hash_password;
 mod help;
-mod host_names;
 mod operator;
 mod options;
 mod reach;
@@ -116,7 +115,7 @@ enum GenerateCommand {
 
 /// Runs one command line. The first argument is the program's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
-    host_names::load_no_libraries();
+    ringcached_os::load_no_resolver_libraries();
     let parser = Arguments::command();
     let command_line = CommandLine::read(&parser, arguments.into_iter().collect());
     if command_line.asks_for_summary() {

@@ -1,10 +1,11 @@
 //! The interface of a connection to its socket, with or without TLS.
 
 use super::Output;
+use ringcached_os::set_writable_only_when_sent;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use socket2::SockRef;
 use std::io::ErrorKind::WouldBlock;
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest};
@@ -41,9 +42,8 @@ pub(super) fn has_input(socket: &TcpStream) -> bool {
 /// Waits until the kernel has sent all written bytes. If the socket is closed before and the client
 /// sends more, the rest is lost.
 pub(super) fn poll_sent(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-    // With this option the socket is writable only if no unsent bytes are left. A Unix socket does
-    // not have it, and delivers every write at once.
-    if SockRef::from(socket).set_tcp_notsent_lowat(1).is_err() {
+    // A Unix socket delivers every write at once. On macOS, we cannot tell what is still unsent.
+    if set_writable_only_when_sent(socket.as_fd()).is_err() {
         return Poll::Ready(Ok(()));
     }
     let check = || is_ready(socket, PollFlags::OUT).then_some(()).ok_or(WouldBlock.into());

@@ -16,7 +16,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use ringcached_cluster::{HeldSecrets, SecretId};
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use tokio::sync::watch;
@@ -32,10 +32,6 @@ const TEXT_BYTES_MAX: usize = 4 * SECRET_BYTES_MAX;
 
 /// The names that a line may have.
 const NAMES: [&str; 4] = ["seed", "secret", "next", "previous"];
-
-/// IDs that all processes of this machine can read, and no other machine. The first outlasts a reboot, as a
-/// warm file does, but most containers have only the second.
-const MACHINE_IDS: [&str; 2] = ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"];
 
 /// The seed and the secrets as they are written. Its `Display` gives the whole text.
 #[derive(Clone, PartialEq, Eq)]
@@ -185,7 +181,7 @@ impl Keyring {
     /// clients on other machines cannot tell which keys share a slot.
     #[must_use]
     pub fn of_machine() -> Self {
-        let mut ids = MACHINE_IDS.iter().filter_map(|path| fs::read_to_string(path).ok());
+        let mut ids = ringcached_os::machine_ids();
         let seed = ids.find(|id| id.len() >= SECRET_BYTES_MIN).as_deref().map(Secret::of_text);
         Self { seed, secrets: watch::Sender::new(HeldSecrets::One(Secret::of_machine())) }
     }

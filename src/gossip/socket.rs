@@ -10,6 +10,7 @@ use ringcached_ring::{NODES_MAX, NodeId};
 use ringcached_wire::gossip::Identity;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -115,7 +116,7 @@ impl Gossip {
         socket: std::net::UdpSocket,
         report: impl FnMut(GossipReport) + Send + 'static,
     ) -> io::Result<Self> {
-        let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
+        let _ = ringcached_os::grow_receive_buffer(socket.as_fd(), RECEIVE_BUFFER_BYTES);
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket)?;
         let local = socket.local_addr()?;

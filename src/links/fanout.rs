@@ -1,14 +1,12 @@
 //! Collects the single packets that a lane has for its peers, so that the kernel takes them in one call.
 
 use quinn::udp::{EcnCodepoint, Transmit};
+use ringcached_os::{DATAGRAMS_MAX, send_datagrams};
 use socket2::SockRef;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-
-/// More packets than this would save little more, and delay the first one.
-const PACKETS_MAX: usize = 16;
 
 /// What quinn marks its packets with, unless the path has turned out not to support that.
 const USUAL_MARK: EcnCodepoint = EcnCodepoint::Ect0;
@@ -36,7 +34,7 @@ impl Fanout {
 
     /// Adds a packet, if there is room and it needs no control message.
     pub(crate) fn try_add(&mut self, transmit: &Transmit<'_>) -> bool {
-        let fits = self.packets.len() < PACKETS_MAX
+        let fits = self.packets.len() < DATAGRAMS_MAX
             && transmit.segment_size.is_none()
             && transmit.ecn == Some(USUAL_MARK)
             && transmit.src_ip.is_none_or(|source| source == self.source);
@@ -51,7 +49,7 @@ impl Fanout {
     /// Sends all packets. It only fails if the socket is full, and then keeps the rest.
     pub(crate) fn send(&mut self, socket: BorrowedFd<'_>) -> io::Result<()> {
         while !self.is_empty() {
-            let done = match self.send_some(socket) {
+            let done = match send_datagrams(socket, &self.packets, &self.bytes) {
                 Ok(sent) => sent,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
                 // The first packet cannot be delivered, which to QUIC is a loss like any other.
@@ -61,32 +59,6 @@ impl Fanout {
         }
         self.bytes.clear();
         Ok(())
-    }
-
-    fn send_some(&self, socket: BorrowedFd<'_>) -> io::Result<usize> {
-        #[cfg(target_os = "linux")]
-        if self.packets.len() > 1 {
-            return self.send_together(socket);
-        }
-        let (to, range) = self.packets[0].clone();
-        SockRef::from(&socket).send_to(&self.bytes[range], &to.into()).map(|_| 1)
-    }
-
-    #[cfg(target_os = "linux")]
-    fn send_together(&self, socket: BorrowedFd<'_>) -> io::Result<usize> {
-        use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
-        use smallvec::SmallVec;
-
-        let mut parts = SmallVec::<[_; PACKETS_MAX]>::new();
-        for (to, range) in &self.packets {
-            let contents = [io::IoSlice::new(&self.bytes[range.clone()])];
-            parts.push((SocketAddrAny::from(*to), contents, SendAncillaryBuffer::default()));
-        }
-        let mut headers = SmallVec::<[_; PACKETS_MAX]>::new();
-        for (to, contents, control) in &mut parts {
-            headers.push(MMsgHdr::new_with_addr(to, contents, control));
-        }
-        Ok(sendmmsg(socket, &mut headers, SendFlags::empty())?)
     }
 }
 

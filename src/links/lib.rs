@@ -184,7 +184,7 @@ impl LaneConfig {
             frame_bytes_max: 8 << 20,
             idle_timeout,
             keep_alive,
-            segmentation_offload: true,
+            segmentation_offload: ringcached_os::is_linux(),
             socket_buffer_bytes: 4 << 20,
             window_bytes,
         }

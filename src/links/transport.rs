@@ -14,9 +14,11 @@ use quinn::{
 };
 use ring::hmac::{HMAC_SHA256, Key};
 use ring::rand::{SecureRandom, SystemRandom};
+use ringcached_os::{BUFFER_SYSCTLS, grow_receive_buffer, grow_send_buffer};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
@@ -152,16 +154,13 @@ fn transport(config: &LaneConfig) -> TransportConfig {
 pub(crate) fn socket(listen: SocketAddr, buffer_bytes: usize) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
-    // Smaller buffers than requested are reported below, whatever the reason.
-    let _ = socket.set_recv_buffer_size(buffer_bytes);
-    let _ = socket.set_send_buffer_size(buffer_bytes);
+    let receive_bytes = grow_receive_buffer(socket.as_fd(), buffer_bytes)?;
+    let given = receive_bytes.min(grow_send_buffer(socket.as_fd(), buffer_bytes)?);
     socket.bind(&listen.into())?;
-    // Linux reports twice the usable size, because it includes its own bookkeeping.
-    let given = socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / 2;
     if given < buffer_bytes {
         warn!(
             "the socket for other nodes has buffers of {given} bytes instead of {buffer_bytes}: \
-             raise net.core.rmem_max and net.core.wmem_max"
+             raise {BUFFER_SYSCTLS}"
         );
     }
     Ok(socket.into())

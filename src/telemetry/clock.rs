@@ -4,20 +4,15 @@
 //! Deadlines, leases and expiry therefore do not notice when the machine's clock is set, as in
 //! memcached. Only the log shows the current wall clock.
 
+use ringcached_os::since_boot;
 use ringcached_protocol::item::Timestamp;
 use std::fmt;
-use std::mem::MaybeUninit;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Latest start time of a node, in milliseconds since 1970. A clock after the year 2090 is wrong,
 /// and versions last until 2109.
 const START_UNIX_MS_MAX: u64 = 3_786_912_000_000;
-
-#[cfg(target_os = "linux")]
-const SINCE_BOOT: libc::clockid_t = libc::CLOCK_BOOTTIME;
-#[cfg(not(target_os = "linux"))]
-const SINCE_BOOT: libc::clockid_t = libc::CLOCK_MONOTONIC;
 
 /// The time since boot and the wall clock, both read at the first use of this clock.
 static START: LazyLock<(Duration, u64)> =
@@ -118,16 +113,4 @@ pub(crate) fn wall_ms() -> u64 {
     // A clock before 1970 counts as zero.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     since.as_millis() as u64
-}
-
-/// In a static program, rustix does not find the vDSO and makes a system call instead, which adds about
-/// a tenth to the cost of a request. The C library always finds it.
-#[allow(unsafe_code, reason = "the standard library has no clock that counts sleep")]
-fn since_boot() -> Duration {
-    let mut time = MaybeUninit::<libc::timespec>::zeroed();
-    // SAFETY: The call only writes to the `timespec`, which consists of integers and is initialised.
-    let (status, time) =
-        unsafe { (libc::clock_gettime(SINCE_BOOT, time.as_mut_ptr()), time.assume_init()) };
-    assert_eq!(status, 0, "every supported system has this clock");
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

@@ -62,8 +62,7 @@ impl CheckQueue {
 
     /// Checks passwords until no login waits.
     fn run(&self) {
-        // If the priority cannot be lowered, the thread runs at the normal one.
-        let _ = rustix::process::nice(LOGIN_NICE);
+        ringcached_os::lower_thread_priority(LOGIN_NICE);
         while let Some(check) = self.next() {
             check.run();
         }

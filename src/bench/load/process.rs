@@ -1,44 +1,29 @@
-//! The cost of a process: its CPU time and its memory, as the kernel counts them in `/proc`.
+//! The cost of a process: its CPU time and its memory, as the kernel counts them.
 
 use super::{Address, LoadError, LoadPlan, LoadProtocol, question};
+use ringcached_os::{ResidentMemory, live_threads_cpu_ns};
 use rustix::time::{ClockId, clock_gettime};
-use std::fs;
-use std::path::{Path, PathBuf};
 
 /// A process of this machine.
 #[derive(Clone, Debug)]
 pub(super) struct Process {
     pid: u32,
-    folder: PathBuf,
 }
 
 impl Process {
     fn from_pid(pid: u32) -> Self {
-        Self { pid, folder: Path::new("/proc").join(pid.to_string()) }
+        Self { pid }
     }
 
-    /// CPU time of all running threads in nanoseconds; ended threads are not included. The
-    /// scheduler's own count is exact, while `/proc/<pid>/stat` counts in ticks of ten
-    /// milliseconds.
+    /// CPU time of all running threads in nanoseconds; ended threads are not included.
     pub(super) fn cpu_ns(&self) -> Option<u64> {
-        let threads = fs::read_dir(self.folder.join("task")).ok()?;
-        let time = |thread: PathBuf| -> Option<u64> {
-            let text = fs::read_to_string(thread.join("schedstat")).ok()?;
-            text.split_whitespace().next()?.parse().ok()
-        };
-        // A thread may end after the directory was listed.
-        Some(threads.flatten().filter_map(|thread| time(thread.path())).sum())
+        live_threads_cpu_ns(self.pid)
     }
 
     /// Resident memory in bytes: all of it, and the anonymous part.
     pub(super) fn memory_bytes(&self) -> Option<(u64, u64)> {
-        let status = fs::read_to_string(self.folder.join("status")).ok()?;
-        let field = |name: &str| -> Option<u64> {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-            let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-            Some(kib << 10)
-        };
-        Some((field("VmRSS:")?, field("RssAnon:")?))
+        let memory = ResidentMemory::of(self.pid);
+        memory.bytes().zip(memory.anonymous_bytes())
     }
 }
 

@@ -5,7 +5,6 @@ use super::admin::AdminPlan;
 use super::args::{ReadFromName, ServeArgs};
 use super::cluster::PeerPlan;
 use super::extended::Extended;
-use super::process::memory_available;
 use super::secret_file::SecretFile;
 use super::users;
 use crate::config_file::{namespaces, remotes};
@@ -21,6 +20,7 @@ use ringcached_node::{
     ClusterOptions, GRACE, ListenAt, ListenerTls, MEMORY_BYTES_MAX, PrefixListener, ServerConfig,
     Settings, TakenPort, Users, WarmFile, random_id,
 };
+use ringcached_os::memory_available;
 use ringcached_ring::{Node, WEIGHT_MAX, ZoneId};
 use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::binary_bytes;

@@ -5,6 +5,7 @@
 
 use super::JOIN_PATIENCE;
 use super::args::ServeArgs;
+use ringcached_os::abstract_address;
 use ringcached_terminal::{CliError, output};
 use rustix::time::{ClockId, clock_gettime};
 use std::ffi::OsStr;
@@ -106,15 +107,4 @@ fn parse(address: &OsStr) -> io::Result<SocketAddr> {
         Some(name) => abstract_address(name),
         None => SocketAddr::from_pathname(address),
     }
-}
-
-#[cfg(target_os = "linux")]
-fn abstract_address(name: &[u8]) -> io::Result<SocketAddr> {
-    use std::os::linux::net::SocketAddrExt;
-    SocketAddr::from_abstract_name(name)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn abstract_address(_: &[u8]) -> io::Result<SocketAddr> {
-    Err(io::ErrorKind::Unsupported.into())
 }

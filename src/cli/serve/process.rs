@@ -3,6 +3,7 @@
 
 use ringcached_admin::ADMIN_CONNECTIONS_MAX;
 use ringcached_links::LIVENESS_UNPROVEN_MAX;
+use ringcached_os::{is_running, raise_open_files_limit};
 use ringcached_terminal::CliError;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
 use std::fmt::Display;
@@ -53,42 +54,12 @@ pub(super) fn check_warm_folder(file: &Path) -> Result<(), CliError> {
     }
 }
 
-/// The bytes of memory that this process may use: those of the machine, or of its control group if
-/// they are fewer.
-pub(super) fn memory_available() -> Option<u64> {
-    let machine = fs::read_to_string("/proc/meminfo").ok()?;
-    let total = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let total_kib: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let limits = Path::new(group).ancestors().filter_map(|group| {
-        let limit = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
-        fs::read_to_string(limit).ok()?.trim().parse().ok()
-    });
-    limits.chain([total_kib << 10]).min()
-}
-
 /// Raises the limit of open files for this number of connections. If that fails, it lowers the
 /// number to what fits, and returns a warning.
 pub(super) fn allow_connections(connections: &mut usize) -> Result<(), String> {
     let asked = *connections;
     let wanted = asked as u64 + DESCRIPTORS_OWN;
-    let limit = getrlimit(Resource::Nofile);
-    if limit.current.is_none_or(|current| current >= wanted) {
-        return Ok(());
-    }
-    let maximum = limit.maximum.map(|maximum| maximum.max(wanted));
-    // Only root can raise the maximum; every user can raise the current limit up to it.
-    let raised = Rlimit { current: Some(wanted), maximum };
-    if setrlimit(Resource::Nofile, raised).is_ok() {
-        return Ok(());
-    }
-    let reached = limit.maximum.unwrap_or(wanted).min(wanted);
-    let most = Rlimit { current: Some(reached), maximum: limit.maximum };
-    let allowed = match setrlimit(Resource::Nofile, most) {
-        Ok(()) => reached,
-        Err(_) => limit.current.unwrap_or(reached),
-    };
+    let Err(allowed) = raise_open_files_limit(wanted) else { return Ok(()) };
     *connections = asked.min(connections_within(allowed));
     Err(format!(
         "warning: the system allows {allowed} open files, but {asked} connections need {wanted}, so \
@@ -125,8 +96,7 @@ pub(super) struct AnnounceFile<'a>(&'a Path);
 pub(super) fn remove_stale_ready_file(path: &Path) {
     let text = fs::read(path).unwrap_or_default();
     let said = serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default();
-    let lives = |pid: u64| Path::new("/proc").join(pid.to_string()).exists();
-    if said["pid"].as_u64().is_some_and(|pid| !lives(pid)) {
+    if said["pid"].as_u64().is_some_and(|pid| !is_running(pid)) {
         // If this fails, writing the new file fails too and is reported.
         let _ = fs::remove_file(path);
     }

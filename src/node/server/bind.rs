@@ -17,7 +17,7 @@ use ringcached_access::Rights;
 use ringcached_connections::Listener;
 use ringcached_credentials::Tls;
 use ringcached_gossip::Seed;
-use std::fs;
+use ringcached_os::host_name;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::path::Path;
@@ -68,11 +68,6 @@ impl BoundListeners {
         let named = || Some(format!("{}||{}", host_name()?, self.addresses.first()?.port()));
         specific.map(|at| format!("{0}|{0}|{1}", at.ip(), at.port())).or_else(named)
     }
-}
-
-pub(super) fn host_name() -> Option<String> {
-    let name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    Some(name.trim_end().to_owned())
 }
 
 /// Binds all client addresses, or none. TCP addresses may not accept clients before [`open`].

@@ -155,7 +155,7 @@ impl ServerConfig {
             cluster.starts_alone = false;
         }
         if cluster.node_name.is_empty() {
-            let host = bind::host_name().unwrap_or_default();
+            let host = ringcached_os::host_name().unwrap_or_default();
             let client = self.listen.first().map(|at| at.address).filter(|at| at.port() != 0);
             cluster.node_name = match client {
                 // The port that the user has chosen says more about a node than the one that was free.

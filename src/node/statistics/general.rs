@@ -1,9 +1,9 @@
 //! `stats`
 
-use super::usage::Cpu;
 use crate::statistics::Statistics;
 use ringcached_access::RequestsPerS;
 use ringcached_frontend::{StatsWriter, VERSION};
+use ringcached_os::CpuTime;
 use ringcached_protocol::item::Timestamp;
 use ringcached_store::StoreStats;
 use ringcached_telemetry::ConnectionCount;
@@ -22,15 +22,15 @@ pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut Stats
 }
 
 fn process(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
-    let cpu = Cpu::so_far();
+    let cpu = CpuTime::so_far();
     report.stat("pid", std::process::id());
     report.stat("uptime", statistics.clock.uptime_s(now));
     report.stat("time", now.unix_s());
     report.stat("version", VERSION);
     report.stat("libevent", "none");
     report.stat("pointer_size", usize::BITS);
-    report.stat("rusage_user", cpu.user());
-    report.stat("rusage_system", cpu.system());
+    report.stat("rusage_user", format_args!("{:.6}", cpu.user.as_secs_f64()));
+    report.stat("rusage_system", format_args!("{:.6}", cpu.system.as_secs_f64()));
 }
 
 fn connections(statistics: &Statistics, count: &ConnectionCount, report: &mut StatsWriter<'_>) {

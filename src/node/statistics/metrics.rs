@@ -7,7 +7,6 @@ use super::cluster_metrics;
 use super::forecast_metrics;
 use super::namespaces;
 use super::remote_metrics;
-use super::usage::{Cpu, resident_bytes};
 use crate::settings::BUILD;
 use crate::statistics::Statistics;
 use metrics::{counter, describe_counter, describe_gauge, gauge, with_local_recorder};
@@ -16,6 +15,7 @@ use metrics_exporter_prometheus::formatting::{
     sanitize_label_value, write_help_line, write_type_line,
 };
 use ringcached_frontend::VERSION;
+use ringcached_os::{CpuTime, ResidentMemory};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::LATENCY_BOUNDS_US;
 use ringcached_store::StoreStats;
@@ -89,8 +89,8 @@ fn general(statistics: &Statistics, now: Timestamp) {
 fn process() {
     describe_counter!("process_cpu_seconds_total", "CPU time used by the process");
     // The exporter's counters are whole numbers.
-    counter!("process_cpu_seconds_total").absolute(Cpu::so_far().seconds() as u64);
-    if let Some(bytes) = resident_bytes() {
+    counter!("process_cpu_seconds_total").absolute(CpuTime::so_far().total().as_secs());
+    if let Some(bytes) = ResidentMemory::own().bytes() {
         set("process_resident_memory_bytes", "Resident memory of the process", bytes as f64);
     }
 }

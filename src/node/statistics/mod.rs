@@ -18,9 +18,7 @@ mod remote_metrics;
 pub(crate) mod ring;
 pub(crate) mod settings;
 pub(crate) mod slots;
-pub(crate) mod usage;
-
-use crate::settings::Settings;
+pub(crate) use crate::settings::Settings;
 use crate::statistics::connections::ConnectionLines;
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;

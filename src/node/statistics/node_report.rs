@@ -1,9 +1,9 @@
 //! Makes the report of this node for operators, and for other nodes on their behalf.
 
 use super::namespaces;
-use super::usage::resident_bytes;
 use crate::statistics::Statistics;
 use ringcached_cluster::ClusterSettings;
+use ringcached_os::ResidentMemory;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_replication::TransferProgress;
 use ringcached_report::{
@@ -71,7 +71,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         memory: MemoryReport {
             used_bytes: store.memory,
             limit_bytes: statistics.memory.limit_bytes(),
-            process_bytes: resident_bytes(),
+            process_bytes: ResidentMemory::own().bytes(),
         },
         connections: connections.current,
         connections_max: statistics.settings.connections_max as u64,

@@ -30,8 +30,7 @@ pub(crate) fn start(
     node: Arc<NodeParts>,
 ) -> io::Result<JoinHandle<()>> {
     let run = move || {
-        // If the priority cannot be lowered, the thread runs at the normal one.
-        let _ = rustix::process::nice(TRANSFER_NICE);
+        ringcached_os::lower_thread_priority(TRANSFER_NICE);
         let builder =
             Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
         match builder {

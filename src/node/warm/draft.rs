@@ -1,7 +1,7 @@
 //! The draft of a warm file, which becomes the warm file once it is complete. Its lock allows only
 //! one process to read and write the warm file beside it.
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, flock};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -39,7 +39,11 @@ impl Draft {
             let mut options = OpenOptions::new();
             // Other users may be able to write to the directory. A symbolic link of theirs must not
             // make this node empty another file.
-            options.write(true).create(true).mode(MODE).custom_flags(libc::O_NOFOLLOW);
+            options
+                .write(true)
+                .create(true)
+                .mode(MODE)
+                .custom_flags(OFlags::NOFOLLOW.bits() as i32);
             let file = options.open(&path).map_err(|why| with_path(&path, "cannot write", &why))?;
             if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 return Err(taken());

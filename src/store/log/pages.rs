@@ -5,7 +5,7 @@
 //! returned, and only the pages in it come and go.
 
 use crossbeam_queue::SegQueue;
-use rustix::mm::{Advice, madvise};
+use ringcached_os::{PageAdvice, advise, aligned};
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -185,41 +185,9 @@ fn cut_largest_extent() -> PageExtent {
 
 fn reserve(len: usize) -> &'static [AtomicU32] {
     let words = Box::leak(bytemuck::zeroed_slice_box(len));
+    // A huge page would keep unused extents resident along with their neighbours.
     advise(words, PageAdvice::NoHugePages);
     aligned(words, 4 * PAGE_WORDS * PAGES_MAX)
-}
-
-/// The longest part of `words` that begins and ends at a multiple of `bytes`.
-fn aligned(words: &[AtomicU32], bytes: usize) -> &[AtomicU32] {
-    let address = words.as_ptr().addr();
-    let rest = words.get((address.next_multiple_of(bytes) - address) / 4..).unwrap_or_default();
-    &rest[..rest.len() - rest.len() % (bytes / 4)]
-}
-
-#[derive(Clone, Copy)]
-enum PageAdvice {
-    Discard,
-    /// A huge page would keep unused extents resident along with their neighbours.
-    NoHugePages,
-}
-
-/// Advises the system on the pages that lie entirely within `words`. If it declines, they merely stay resident.
-#[allow(unsafe_code, reason = "no safe call frees pages and keeps their addresses")]
-fn advise(words: &[AtomicU32], advice: PageAdvice) {
-    let pages = aligned(words, rustix::param::page_size());
-    #[cfg(not(target_os = "linux"))]
-    let advice = match advice {
-        PageAdvice::Discard => Advice::DontNeed,
-        PageAdvice::NoHugePages => Advice::Normal,
-    };
-    #[cfg(target_os = "linux")]
-    let advice = match advice {
-        PageAdvice::Discard => Advice::LinuxDontNeed,
-        PageAdvice::NoHugePages => Advice::LinuxNoHugepage,
-    };
-    // SAFETY: The range consists of whole pages within `words`, so nothing else is affected, and it stays mapped.
-    // At most its contents change. Atomics may change behind a shared reference, and any bits are valid for them.
-    _ = unsafe { madvise(pages.as_ptr().cast_mut().cast(), size_of_val(pages), advice) };
 }
 
 #[cfg(test)]

@@ -1,12 +1,22 @@
-//! Keeps a static program independent of the machine's libraries when it looks up host names.
+//! The name of this host, and how the names of others are looked up.
+
+/// The name of this host.
+#[must_use]
+pub fn host_name() -> Option<String> {
+    rustix::system::uname().nodename().to_str().ok().map(str::to_owned)
+}
 
 /// Looks up host names in `/etc/hosts` and by DNS only, whatever `/etc/nsswitch.conf` says.
 ///
 /// glibc loads a library of the machine for other sources, such as `mdns4_minimal` or `myhostname`.
 /// That library brings its own version of glibc into the static program, which then crashes.
+/// Call this before any other thread starts.
+///
+/// # Panics
+/// If glibc refuses.
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 #[allow(unsafe_code, reason = "the C library has no other way to be told")]
-pub(super) fn load_no_libraries() {
+pub fn load_no_resolver_libraries() {
     unsafe extern "C" {
         fn __nss_configure_lookup(
             database: *const libc::c_char,
@@ -20,4 +30,4 @@ pub(super) fn load_no_libraries() {
 
 /// A dynamic program uses the same libraries as the machine.
 #[cfg(not(all(target_env = "gnu", target_feature = "crt-static")))]
-pub(super) fn load_no_libraries() {}
+pub fn load_no_resolver_libraries() {}
