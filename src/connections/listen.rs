@@ -139,7 +139,8 @@ impl AsyncListener {
                 let (stream, peer) =
                     poll_fn(|cx| leaving_spare(|| listener.poll_accept(cx))).await?;
                 // Replies are written in one piece, so waiting for more data would only delay them.
-                stream.set_nodelay(true)?;
+                // macOS refuses this if the client has already gone, which the first read will notice.
+                _ = stream.set_nodelay(true);
                 Ok((stream.into_std()?, peer.into()))
             }
             Self::Unix(listener, _) => {
