@@ -9,7 +9,7 @@
 
 use crate::burst::{self, Burst, TRANSMIT_PACKETS_MAX};
 use crate::fanout::Fanout;
-use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use ringcached_sync::Locked;
 use std::fmt;
@@ -160,7 +160,7 @@ impl AsyncUdpSocket for Datagrams {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let capacity = buffers.len().min(metas.len());
+        let capacity = buffers.len().min(metas.len()).min(BATCH_SIZE);
         loop {
             ready!(self.socket.poll_recv_ready(cx))?;
             let mut received = None;
