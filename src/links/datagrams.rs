@@ -272,7 +272,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn packets_arrive_in_order_even_if_none_follow_a_burst() {
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs segmentation offload")]
+    async fn packets_arrive_in_order_even_if_none_follow_a_burst_on_linux() {
         let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
         theirs.set_nonblocking(true).unwrap();
         let theirs = tokio::net::UdpSocket::from_std(theirs).unwrap();

@@ -285,9 +285,9 @@ mod streams {
         assert!(run.stderr.starts_with("check moved<=0.1 is not met"), "{run:?}");
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
-    fn full_disk_is_a_failure() {
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
+    fn full_disk_is_a_failure_on_linux() {
         let full = fs::File::options().write(true).open("/dev/full").unwrap();
         let output = program().args("ring show --nodes 3 -o json".split(' ')).stdout(full).output();
         let error_message = Run::from(output.unwrap()).error_message(1);

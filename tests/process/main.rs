@@ -1,5 +1,5 @@
 //! The programs as their users run them: real processes, on real sockets. These tests need nothing
-//! but Rust and a Linux shell.
+//! but Rust and a shell.
 
 #![allow(clippy::format_push_string, reason = "the pieces of a request are short")]
 

@@ -1,5 +1,6 @@
 //! Temporary folders for the files of a test.
 
+use std::env;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,9 @@ pub(crate) struct Folder(TempDir);
 
 impl Folder {
     pub(crate) fn new() -> Self {
-        Self(TempDir::with_prefix("ringcached-test-").unwrap())
+        // Nodes report resolved paths, and on macOS this one leads through a link.
+        let parent = env::temp_dir().canonicalize().unwrap();
+        Self(TempDir::with_prefix_in("ringcached-test-", parent).unwrap())
     }
 
     pub(crate) fn path(&self) -> &Path {

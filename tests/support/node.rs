@@ -4,6 +4,7 @@ use crate::support::connection::Connection;
 use crate::support::folder::Folder;
 use crate::support::program::{program, program_path, send_signal};
 use crate::support::wait::{holds_in_time, wait_until};
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use serde_json::Value;
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -131,11 +132,10 @@ impl Node {
     /// Stalls the node until it gets `CONT`, and waits until all its threads have stopped.
     pub(crate) fn stall(&self) {
         self.signal("STOP");
-        let threads = format!("/proc/{}/task", self.pid());
+        let pid = Pid::from_child(&self.child);
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         wait_until("all its threads have stopped", || {
-            let mut stats =
-                fs::read_dir(&threads).unwrap().map(|thread| thread.unwrap().path().join("stat"));
-            stats.all(|file| fs::read_to_string(file).is_ok_and(|stat| stat.contains(") T ")))
+            waitid(WaitId::Pid(pid), options).unwrap().is_some()
         });
     }
 
@@ -211,6 +211,8 @@ impl NodeBuilder {
 
     /// Starts a node without waiting: it may never serve.
     pub(crate) fn spawn(&self) -> Node {
+        // All tests share one limit, which starts at 256 on macOS.
+        _ = ringcached_os::raise_open_files_limit(4096);
         let folder = Folder::new();
         let ready_file = folder.join(&self.ready_file);
         let log_file = folder.join(&self.log_file);

@@ -1,12 +1,15 @@
 //! Shares out ports and networks among the tests on this machine, whichever process they run in.
 
+use ringcached_os::abstract_address;
+use rustix::fs::{FlockOperation, flock};
 use socket2::{Domain, Socket, Type};
-use std::fs;
+use std::env;
+use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixDatagram;
 
 /// Well-known services use the ports below.
 const PORTS_FROM: u16 = 15_000;
@@ -21,8 +24,7 @@ const BLOCK_LEN: u16 = 8;
 #[derive(Debug)]
 pub(crate) struct Reservation {
     number: u16,
-    /// An abstract socket name has one owner, and the kernel frees it however the process ends.
-    _lock: UnixDatagram,
+    _lock: OwnedFd,
 }
 
 impl Reservation {
@@ -32,14 +34,23 @@ impl Reservation {
         let count = numbers.len();
         let skipped = RandomState::new().hash_one(kind) as usize % count;
         numbers.cycle().skip(skipped).take(count).filter_map(move |number| {
-            let name = SocketAddr::from_abstract_name(format!("ringcached-test-{kind}-{number}"));
-            Some(Self { number, _lock: UnixDatagram::bind_addr(&name.unwrap()).ok()? })
+            Some(Self { number, _lock: try_lock(&format!("ringcached-test-{kind}-{number}"))? })
         })
     }
 
     pub(crate) fn number(&self) -> u16 {
         self.number
     }
+}
+
+/// Takes a lock that the kernel frees however the process ends. An abstract socket leaves no file behind.
+fn try_lock(name: &str) -> Option<OwnedFd> {
+    if let Ok(address) = abstract_address(name.as_bytes()) {
+        return UnixDatagram::bind_addr(&address).ok().map(OwnedFd::from);
+    }
+    let file = File::create(env::temp_dir().join(name)).ok()?;
+    flock(&file, FlockOperation::NonBlockingLockExclusive).ok()?;
+    Some(file.into())
 }
 
 /// A block of consecutive free ports outside the ephemeral range. An ephemeral port could be taken
@@ -49,8 +60,10 @@ pub(crate) struct Ports(Reservation);
 
 impl Ports {
     pub(crate) fn reserve() -> Self {
-        let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
-        let end: u16 = ephemeral.split_whitespace().next().unwrap().parse().unwrap();
+        // Without this file, the least range is used. It is below the ephemeral ports of macOS.
+        let ephemeral =
+            fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
+        let end: u16 = ephemeral.split_whitespace().next().map_or(0, |port| port.parse().unwrap());
         let blocks = PORTS_FROM / BLOCK_LEN..end.max(PORTS_FROM + PORTS_MIN) / BLOCK_LEN;
         Reservation::available("ports", blocks).map(Self).find(Self::are_free).expect("free ports")
     }

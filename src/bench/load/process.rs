@@ -95,7 +95,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_costs_are_known() {
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    fn own_costs_are_known_on_linux() {
         let own = Process::from_pid(std::process::id());
         let before = own.cpu_ns().unwrap();
         let mut sum = 0_u64;

@@ -215,7 +215,8 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_kept_up_to_the_limit_and_discarded_beyond_it() {
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs MADV_DONTNEED")]
+    fn pages_are_kept_up_to_the_limit_and_discarded_beyond_it_on_linux() {
         let pool = PagePool::new();
         pool.limit(KEPT_PART * (2 * PAGES_MAX * PAGE_WORDS * 4) as u64);
         drop([7; 3].map(|value| filled(&pool, PAGES_MAX, value)));

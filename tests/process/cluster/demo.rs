@@ -2,9 +2,9 @@
 
 use crate::support::program::{program, send_signal};
 use crate::support::wait::wait_until;
+use ringcached_os::is_running;
 use std::fs;
 use std::io::Write;
-use std::path::Path;
 use std::process::{Child, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -78,7 +78,7 @@ impl Demo {
     fn end(&mut self) -> Option<i32> {
         wait_until("the demo exits", || self.child.try_wait().unwrap().is_some());
         for pid in self.numbers("pid") {
-            assert!(!Path::new(&format!("/proc/{pid}")).exists(), "{pid} is still running");
+            assert!(!is_running(pid.into()), "{pid} is still running");
         }
         self.child.wait().unwrap().code()
     }

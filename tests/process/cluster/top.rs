@@ -76,7 +76,8 @@ impl Terminal {
 }
 
 #[test]
-fn top_resizes_with_its_terminal_and_restores_it() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs setsid(1)")]
+fn top_resizes_with_its_terminal_and_restores_it_on_linux() {
     let cluster = Cluster::builder().nodes(3).profile("local").start();
     let mut terminal = Terminal::open();
     let before = terminal.state();

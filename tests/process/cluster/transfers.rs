@@ -25,7 +25,8 @@ fn transfers_use_their_own_link() {
 
 /// Otherwise requests queue up behind transfers on a busy machine: see decision 15.
 #[test]
-fn transfers_run_at_a_lower_priority_than_workers() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs thread priorities")]
+fn transfers_run_at_a_lower_priority_than_workers_on_linux() {
     let cluster = Cluster::builder().nodes(2).start();
     let nice_of = |name: &str| {
         let threads = std::fs::read_dir(format!("/proc/{}/task", cluster[0].pid())).unwrap();

@@ -5,10 +5,10 @@ use crate::support::folder::Folder;
 use crate::support::node::Node;
 use crate::support::reservation::Ports;
 use crate::support::wait::wait_until;
-use rustix::fs::{CWD, Mode, mkfifoat};
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::net::TcpStream;
+use std::process::Command;
 
 const KEYS: usize = 100;
 
@@ -182,7 +182,7 @@ fn a_port_conflict_while_loading_keeps_the_file() {
     // file. If that is a FIFO, the node blocks there until somebody opens the other end.
     let file = cluster.warm_file(1);
     let draft = file.with_extension("warm.new");
-    mkfifoat(CWD, &draft, Mode::RUSR | Mode::WUSR).unwrap();
+    assert!(Command::new("mkfifo").arg("-m600").arg(&draft).status().unwrap().success());
     let ports = Ports::reserve();
     let node = cluster.node_builder(1).peer_listen(format!("127.0.0.1:{}", ports.nth(0))).spawn();
     wait_until("it has bound its ports", || is_udp_port_bound(ports.nth(0)));

@@ -5,9 +5,9 @@ use crate::support::node::Node;
 use crate::support::reservation::Ports;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
-use std::process::Command;
 use std::thread;
 use tempfile::NamedTempFile;
+use time::OffsetDateTime;
 
 #[test]
 #[ignore = "full suite"]
@@ -49,8 +49,9 @@ fn connections_are_logged_at_vv() {
 
 /// The current time, in the format of the log.
 fn now() -> String {
-    let output = Command::new("date").args(["-u", "+%Y-%m-%dT%H:%M:%S.%3NZ"]).output().unwrap();
-    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    let now = OffsetDateTime::now_utc();
+    let (hour, minute, second, ms) = now.to_hms_milli();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", now.date())
 }
 
 #[test]

@@ -34,7 +34,8 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
 }
 
 #[test]
-fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn memory_that_many_namespaces_give_up_is_not_kept_twice_on_linux() {
     let namespaces: Vec<_> =
         (0..32).map(|n| format!("namespaces.n{n}.prefix = '{n}:'\n")).collect();
     let node = Node::builder().memory_mb(LIMIT_MB).threads(2).config(&namespaces.concat()).start();
@@ -55,7 +56,8 @@ fn memory_that_many_namespaces_give_up_is_not_kept_twice() {
 }
 
 #[test]
-fn large_values_reuse_memory() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn large_values_reuse_memory_on_linux() {
     const WRITES: usize = 400;
     let node = Node::builder().memory_mb(LIMIT_MB).threads(1).start();
     let mut client = node.connect();

@@ -3,9 +3,9 @@
 use crate::support::folder::Folder;
 use crate::support::node::Node;
 use crate::support::wait::PATIENCE;
+use ringcached_os::abstract_address;
 use std::net::TcpListener;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 
 /// The socket of a service manager.
 struct Manager {
@@ -25,7 +25,7 @@ impl Manager {
     /// Listens at a name without a file.
     fn at_abstract_name() -> Self {
         let name = format!("ringcached-notify-{}", std::process::id());
-        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let address = abstract_address(name.as_bytes()).unwrap();
         Self::new(UnixDatagram::bind_addr(&address).unwrap(), format!("@{name}"))
     }
 
@@ -55,7 +55,8 @@ fn extension_s(message: &[String]) -> u64 {
 }
 
 #[test]
-fn systemd_is_notified_of_start_reload_and_stop() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs abstract sockets")]
+fn systemd_is_notified_of_start_reload_and_stop_on_linux() {
     let folder = Folder::new();
     let managers = [Manager::in_folder(&folder), Manager::at_abstract_name()];
     for manager in managers {

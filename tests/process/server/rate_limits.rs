@@ -3,7 +3,8 @@
 use crate::support::node::Node;
 
 #[test]
-fn each_address_has_its_own_limit() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
+fn each_address_has_its_own_limit_on_linux() {
     let node = Node::builder().flags("--client-rate-limit 2").start();
     let refused = "END\r\nSERVER_ERROR too many requests a second\r\nMN\r\n";
     for from in ["127.0.0.1", "127.0.0.2", "127.0.0.3"] {

@@ -97,7 +97,8 @@ fn rate_limits_change_for_connected_clients() {
 }
 
 #[test]
-fn a_memory_limit_above_the_machines_logs_a_warning() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+fn a_memory_limit_above_the_machines_logs_a_warning_on_linux() {
     let machine = fs::read_to_string("/proc/meminfo").unwrap();
     let total_kb = machine.lines().next().unwrap().split_whitespace().nth(1).unwrap();
     let node = Node::builder().memory_mb(total_kb.parse::<u64>().unwrap() / 500).start();

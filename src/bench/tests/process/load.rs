@@ -358,6 +358,9 @@ mod faults {
         // The socket keeps the port reserved, but never listens.
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+        // While a socket is only bound, macOS ignores connections instead of refusing them.
+        let elsewhere = TcpListener::bind("127.0.0.1:0").unwrap();
+        socket.connect(&elsewhere.local_addr().unwrap().into()).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap();
         let run = bench(&format!("--server {address}"));
         assert_eq!((run.code, run.stdout.as_str()), (3, ""), "{run:?}");
@@ -482,17 +485,26 @@ mod output {
         let fields = [
             "operations ops_per_s seconds gets sets keys_read hits hit_ratio errors",
             "sent_bytes_per_s received_bytes_per_s mean_us p50_us p90_us p99_us p999_us max_us",
-            "server_cpu_us_per_op client_cpu_us_per_op server_rss_bytes server_rss_anon_bytes",
-            "connections pipeline",
+            "client_cpu_us_per_op connections pipeline",
         ];
         for field in fields.join(" ").split(' ') {
             assert!(number(&metrics, field) >= 0.0, "{field}");
         }
-        // The server is this process.
-        assert_eq!(metrics["server_pid"], std::process::id());
         let order = ["p50_us", "p90_us", "p99_us", "p999_us", "max_us"];
         assert!(order.map(|name| number(&metrics, name)).is_sorted(), "{metrics}");
         assert!(number(&metrics, "received_bytes_per_s") * number(&metrics, "seconds") > 20_000.0);
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    fn json_has_the_costs_of_the_server_on_linux() {
+        let metrics =
+            Server::start(Behavior::Correct).metrics("--preload --keys 10 --requests 200");
+        for field in ["server_cpu_us_per_op", "server_rss_bytes", "server_rss_anon_bytes"] {
+            assert!(number(&metrics, field) >= 0.0, "{field}");
+        }
+        // The server is this process.
+        assert_eq!(metrics["server_pid"], std::process::id());
     }
 
     #[test]
@@ -548,7 +560,8 @@ mod output {
     }
 
     #[test]
-    fn pid_option_selects_the_server_process() {
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
+    fn pid_option_selects_the_server_process_on_linux() {
         let server = Server::start(Behavior::Correct);
         let own = std::process::id();
         assert_eq!(server.metrics(&format!("--requests 9 --pid {own}"))["server_pid"], own);

@@ -55,6 +55,7 @@ fn connection_over_the_limit_can_wait_instead() {
 fn server_survives_a_connection_storm() {
     let server = TestServer::new();
     let mut neighbour = server.connect();
+    ringcached_os::raise_open_files_limit(4096).unwrap();
     let clients: Vec<_> = (0..500).map(|_| server.connect()).collect();
     for mut client in clients {
         client.ask("echo a\n", "a\n");

@@ -46,7 +46,8 @@ fn graceful_stop_flushes_pending_replies() {
 }
 
 #[test]
-fn graceful_stop_waits_for_the_send_buffer_to_drain() {
+#[cfg_attr(not(target_os = "linux"), ignore = "needs TCP_NOTSENT_LOWAT")]
+fn graceful_stop_waits_for_the_send_buffer_to_drain_on_linux() {
     let server = TestServer::with(&ClientsConfig { grace: Duration::from_secs(3600), ..config() });
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(32 << 10).unwrap();
