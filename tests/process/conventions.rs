@@ -67,6 +67,39 @@ fn pure_crates_depend_only_on_pure_crates() {
     }
 }
 
+/// Signs of code that doesn't compile on macOS or, worse, compiles and does something else.
+const LINUX_ONLY: &str = "target_os target_env target_vendor os::linux libc:: \"/proc \"/sys \
+    rustix::mm rustix::net rustix::thread rustix::system epoll eventfd inotify prlimit Boottime Coarse \
+    nice( setpriority set_reuse_port set_recv_buffer_size set_send_buffer_size \
+    tcp_notsent_lowat tcp_cork tcp_quickack tcp_user_timeout";
+
+#[test]
+fn only_the_os_crate_depends_on_the_system() {
+    let files = ["src", "bin"].into_iter().flat_map(sources).filter(Source::is_product);
+    assert_no_findings(files.filter(|file| !file.path.starts_with("src/os/")), linux_only);
+    for line in ["read(\"/proc/self/stat\")", "_ = nice(5);", "#[cfg(target_os = \"linux\")]"] {
+        assert!(linux_only(line).is_some(), "{line}");
+    }
+    assert_eq!(linux_only("    // Unlike epoll"), None);
+}
+
+fn linux_only(line: &str) -> Option<String> {
+    let code = line.split("//").next()?;
+    let sign = LINUX_ONLY.split(' ').find(|sign| code.contains(sign))?;
+    Some(format!("move `{sign}` to src/os, and give it a fallback"))
+}
+
+/// `.ci/portable` goes by the name and a Mac by the attribute, and both should run the same tests.
+#[test]
+fn tests_that_need_linux_are_named_and_marked() {
+    for Source { path, text } in ["src", "tests"].into_iter().flat_map(sources) {
+        for (above, line) in text.lines().zip(text.lines().skip(1)) {
+            let is_marked = above.contains("not(target_os = \"linux\"), ignore");
+            assert_eq!(is_marked, line.ends_with("_on_linux() {"), "{path}: {line}");
+        }
+    }
+}
+
 #[test]
 fn each_binding_has_its_own_line() {
     for source in ["src", "tests", "benches", "bin"].into_iter().flat_map(sources) {
