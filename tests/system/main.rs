@@ -19,6 +19,7 @@ mod libraries;
 mod memcached;
 mod memccapable;
 mod network;
+mod nightly;
 mod package;
 mod partitions;
 mod privileges;
