@@ -36,6 +36,9 @@ jobs:
           rustup toolchain install stable --profile minimal --component llvm-tools
           rustup default stable
 
+      - name: Install strace
+        run: sudo apt-get update && sudo apt-get install -y strace
+
       - name: Check that the tag names this version
         run: |
           version=$(cargo pkgid --locked ringcached | sed 's/.*[#@]//')
