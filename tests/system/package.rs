@@ -56,6 +56,11 @@ fn a_release_has_all_its_parts() {
         assert!(files.contains(&format!("{name}/{file}\n")), "{file}: {files}");
     }
 
+    let licences = format!("{name}/LICENSE-THIRD-PARTY");
+    let licences = output("tar", &["-xzOf", archive.to_str().unwrap(), &licences]);
+    assert!(licences.contains("\ntokio 1.") && licences.contains("Tokio Contributors"));
+    assert!(!licences.contains("\nproptest "));
+
     let sbom = fs::read_to_string(folder.join(format!("{name}.cdx.json"))).unwrap();
     let sbom: Value = serde_json::from_str(&sbom).unwrap();
     let crates: Vec<&str> = sbom["components"]
