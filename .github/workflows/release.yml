@@ -59,7 +59,7 @@ jobs:
 
       - name: Build the image
         run: |
-          docker build --tag "ringcached:$ARCH" --file bin/deploy/Dockerfile \
+          docker build --tag "ringcached:$ARCH" --target packaged --file Dockerfile \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" target/package
           docker run --rm "ringcached:$ARCH" --version
           docker save --output "target/package/image-$ARCH.tar" "ringcached:$ARCH"

@@ -20,13 +20,9 @@ replace_all_containers() {
 }
 
 scenario "the image runs a single node"
-docker build -t ringcached:0.1.0 -f bin/deploy/Dockerfile target/package >/dev/null
+docker build -t ringcached:0.1.0 --target packaged -f Dockerfile target/package >/dev/null
 add_libraries_to_image
-docker run -d --name ringcached -p 127.0.0.1:11211:11211 ringcached:0.1.0 -m 1024 >/dev/null
-eventually docker exec ringcached /ringcached ready
-keys fill 127.0.0.1:11211
-keys check 127.0.0.1:11211
-docker rm --force ringcached >/dev/null
+check_single_node
 
 scenario "Compose starts three nodes"
 (umask 077; echo "RINGCACHED_SECRET='$(docker run --rm ringcached:0.1.0 secret new)'" > .env)

@@ -158,7 +158,7 @@ scenario "the API server accepts the plain manifest"
 kubectl apply --dry-run=server -f bin/deploy/kubernetes.yaml
 
 scenario "the chart installs"
-docker build -t ringcached:0.1.0 -f bin/deploy/Dockerfile target/package >/dev/null
+docker build -t ringcached:0.1.0 --target packaged -f Dockerfile target/package >/dev/null
 add_libraries_to_image
 record_pod_history
 docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0

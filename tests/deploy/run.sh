@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests one deployment on the guest of .ci/deploy: run.sh systemd|docker|kubernetes
+# Tests one deployment on the guest of .ci/deploy: run.sh systemd|docker|kubernetes|source
 #
 # Each deployment has a file in this folder, which runs the commands of the docs word for word and
 # defines `diagnose`, to show what went wrong. This file has the functions that they share.
@@ -44,6 +44,14 @@ under_load() {
     "$@"
     kill "$client"
     wait "$client"
+}
+
+check_single_node() {
+    docker run -d --name ringcached -p 127.0.0.1:11211:11211 ringcached:0.1.0 -m 1024 >/dev/null
+    eventually docker exec ringcached /ringcached ready
+    keys fill 127.0.0.1:11211
+    keys check 127.0.0.1:11211
+    docker rm --force ringcached >/dev/null
 }
 
 # Unlike the static program, one from `cargo build` needs its libraries in the image.

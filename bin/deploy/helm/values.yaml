@@ -1,7 +1,7 @@
 # The number of nodes. You can change it at any time without causing cache misses.
 replicas: 3
 
-# An image built from bin/deploy/Dockerfile. The default is `ringcached`, tagged with the chart's appVersion.
+# An image built from the Dockerfile. The default is `ringcached`, tagged with the chart's appVersion.
 image: ""
 
 # Memory for items in each pod, in MiB. The container's limit is 25% higher, plus 128 MiB.
