@@ -164,7 +164,7 @@ record_pod_history
 docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0
 docker push $REGISTRY/ringcached:0.1.0 >/dev/null
 ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
-helm install ringcached bin/deploy/helm --set existingSecret=ringcached,image=$REGISTRY/ringcached:0.1.0
+helm install ringcached bin/deploy/helm --set existingSecret=ringcached,image.repository=$REGISTRY/ringcached
 settle 3
 eventually status
 service=$(kubectl get service ringcached --output 'jsonpath={.spec.clusterIP}'):11211

@@ -15,7 +15,7 @@ const DEBIAN_ARCH: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "a
 /// Makes a release and returns its folder. It packages a stub script that calls the program,
 /// because the debug build is large.
 fn release() -> Folder {
-    for tool in ["python3", "dpkg-deb", "git"] {
+    for tool in ["python3", "dpkg-deb", "git", "helm"] {
         require(tool);
     }
     let folder = Folder::new();
@@ -26,7 +26,7 @@ fn release() -> Folder {
     let script = Path::new(ROOT).join("bin/package");
     let stub = stub.to_str().unwrap();
     let to = folder.path().to_str().unwrap();
-    output(script, &["--program", stub, "--output", to]);
+    output(script, &["--program", stub, "--output", to, "--chart", "registry.test/cache"]);
     folder
 }
 
@@ -41,7 +41,7 @@ fn a_release_has_all_its_parts() {
         .current_dir(folder.path())
         .output();
     let sums = String::from_utf8(sums.unwrap().stdout).unwrap();
-    assert_eq!(sums.matches(": OK\n").count(), 4, "{sums}");
+    assert_eq!(sums.matches(": OK\n").count(), 5, "{sums}");
 
     let archive = folder.join(format!("{name}.tar.gz"));
     let files = output("tar", &["-tzf", archive.to_str().unwrap()]);
@@ -71,6 +71,10 @@ fn a_release_has_all_its_parts() {
         .collect();
     assert!(crates.contains(&"tokio") && crates.contains(&"ring"), "{crates:?}");
     assert!(!crates.contains(&"proptest") && !crates.contains(&"hashring"), "{crates:?}");
+
+    let chart = folder.join(format!("ringcached-{version}.tgz"));
+    let objects = output("helm", &["template", chart.to_str().unwrap(), "--set=existingSecret=s"]);
+    assert!(objects.contains(&format!("image: registry.test/cache:{version}\n")), "{objects}");
 
     // The build is reproducible.
     let again = release();

@@ -1,8 +1,11 @@
 # The number of nodes. You can change it at any time without causing cache misses.
 replicas: 3
 
-# An image built from the Dockerfile. The default is `ringcached`, tagged with the chart's appVersion.
-image: ""
+image:
+  # In the chart of a release, this is where the release's image is published.
+  repository: ringcached
+  # The default is the chart's appVersion, so that upgrading the chart upgrades the nodes.
+  tag: ""
 
 # Memory for items in each pod, in MiB. The container's limit is 25% higher, plus 128 MiB.
 memory: 1024

@@ -24,7 +24,7 @@ spec:
       {{- mergeOverwrite (include "pod" . | fromYaml) $pod | toYaml | nindent 6 }}
       containers:
         - name: ringcached
-          image: {{ .Values.image | default (print "ringcached:" .Chart.AppVersion) }}
+          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
           args: [--config=/etc/ringcached/ringcached.toml]
           env:
             - name: RINGCACHED_ADVERTISE
