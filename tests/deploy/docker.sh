@@ -1,37 +1,37 @@
 # shellcheck shell=bash
-# The Docker section of docs/deploy.md.
+# The Docker sections of docs/install.md and docs/deploy.md.
 
 readonly NODES="127.0.0.1:11211 127.0.0.1:11212 127.0.0.1:11213"
 export COMPOSE_PROGRESS=quiet
 
-compose() {
-    docker compose --env-file .env -f bin/deploy/compose.yaml "$@"
-}
-
 diagnose() {
     docker ps --all
-    compose logs --tail 40
+    docker compose logs --tail 40
 }
 
 replace_all_containers() {
     for node in cache-1 cache-2 cache-3; do
-        docker compose --env-file .env -f bin/deploy/compose.yaml up -d --wait --force-recreate $node
+        docker compose up -d --wait --force-recreate $node
     done
 }
 
 scenario "the image runs a single node"
 docker build -t ringcached:0.1.0 --target packaged -f Dockerfile target/package >/dev/null
 add_libraries_to_image
+docker save ringcached:0.1.0 | gzip >"ringcached-0.1.0-$(uname -m)-image.tar.gz"
+docker image rm ringcached:0.1.0 >/dev/null
+docker load --input ringcached-0.1.0-*-image.tar.gz >/dev/null
 check_single_node
 
 scenario "Compose starts three nodes"
+cp bin/deploy/compose.yaml .
 (umask 077; echo "RINGCACHED_SECRET='$(docker run --rm ringcached:0.1.0 secret new)'" > .env)
-docker compose --env-file .env -f bin/deploy/compose.yaml up -d --wait
-eventually compose exec cache-1 /ringcached status
+docker compose up -d --wait
+eventually docker compose exec cache-1 /ringcached status
 
 scenario "the containers are replaced one at a time"
 under_load "$NODES" replace_all_containers
 
 scenario "one container stops"
-under_load "$NODES" compose stop cache-3
-compose down
+under_load "$NODES" docker compose stop cache-3
+docker compose down

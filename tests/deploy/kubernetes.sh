@@ -3,6 +3,8 @@
 # must cause no miss and no crash of a pod.
 
 readonly REGISTRY=localhost:5000 POD_HISTORY=/tmp/pod-history
+# .ci/deploy has packaged it to pull from that registry.
+readonly CHART=target/package/ringcached-0.1.0.tgz
 readonly REBALANCING_EXIT_CODE=5
 PATH=$PWD/target/package:$PATH
 
@@ -82,13 +84,13 @@ present_secret() {
 }
 
 grow() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=4 >/dev/null
+    helm upgrade ringcached $CHART --reuse-values --set replicas=4 >/dev/null
     settle 4
     eventually status
 }
 
 update() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.connections=4096 >/dev/null
+    helm upgrade ringcached $CHART --reuse-values --set options.connections=4096 >/dev/null
     settle 4
     eventually status
 }
@@ -124,7 +126,7 @@ finds_its_name_in_use() {
 }
 
 add_a_copy_and_a_namespace() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=3,namespaces.shop.prefix=shop:,namespaces.shop.min=20% >/dev/null
+    helm upgrade ringcached $CHART --reuse-values --set options.copies=3,namespaces.shop.prefix=shop:,namespaces.shop.min=20% >/dev/null
     settle 4
     eventually is_in_force 'copies +3'
     eventually is_in_force 'namespaces.shop.min +20%'
@@ -132,7 +134,7 @@ add_a_copy_and_a_namespace() {
 }
 
 give_up_the_copy() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set options.copies=2 >/dev/null
+    helm upgrade ringcached $CHART --reuse-values --set options.copies=2 >/dev/null
     settle 4
     eventually is_in_force 'copies +2'
     eventually status
@@ -143,7 +145,7 @@ is_in_force() {
 }
 
 shrink() {
-    helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=2 >/dev/null
+    helm upgrade ringcached $CHART --reuse-values --set replicas=2 >/dev/null
     settle 2
     status || (($? == REBALANCING_EXIT_CODE)) || fail "a planned scale-in looks like a failure"
 }
@@ -164,7 +166,7 @@ record_pod_history
 docker tag ringcached:0.1.0 $REGISTRY/ringcached:0.1.0
 docker push $REGISTRY/ringcached:0.1.0 >/dev/null
 ringcached secret new | kubectl create secret generic ringcached --from-file=secret=/dev/stdin
-helm install ringcached bin/deploy/helm --set existingSecret=ringcached,image.repository=$REGISTRY/ringcached
+helm install ringcached $CHART --set existingSecret=ringcached
 settle 3
 eventually status
 service=$(kubectl get service ringcached --output 'jsonpath={.spec.clusterIP}'):11211
@@ -196,9 +198,9 @@ scenario "the cluster gets a third copy and a namespace"
 under_load "$service" add_a_copy_and_a_namespace
 
 scenario "both are still in force after a restart of all pods"
-helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=0 >/dev/null
+helm upgrade ringcached $CHART --reuse-values --set replicas=0 >/dev/null
 eventually has_ready_pods 0
-helm upgrade ringcached bin/deploy/helm --reuse-values --set replicas=4 >/dev/null
+helm upgrade ringcached $CHART --reuse-values --set replicas=4 >/dev/null
 settle 4
 is_in_force 'copies +3'
 is_in_force 'namespaces.shop.min +20%'

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2024,SC2094 # The redirects need no root, and `secret` is a command as well as a file.
-# The systemd section of docs/deploy.md, the HAProxy commands of docs/guides/load-balancer.md, and the
-# rotation of the secret in docs/operations.md.
+# The packages of docs/install.md, the systemd section of docs/deploy.md, the HAProxy commands of
+# docs/guides/load-balancer.md, and the rotation of the secret in docs/operations.md.
 
 readonly LOCAL=127.0.0.1:11211 CONFIG=/etc/ringcached/ringcached.toml
 
@@ -60,12 +60,15 @@ has_finished_step() {
     if (($2 < 3)); then [[ $status == *"step $2 of 3 of the secret rotation is done"* ]]; else [[ $status != *rotation* ]]; fi
 }
 
-scenario "the unit runs without the package"
-install -D target/package/ringcached ~/.cargo/bin/ringcached
-sudo install ~/.cargo/bin/ringcached /usr/bin/
+scenario "the tarball installs, and its unit runs"
+cp target/package/{*.deb,*.tar.gz,SHA256SUMS} .
+sha256sum --check --ignore-missing SHA256SUMS
+tar -xzf ringcached-0.1.0-*-linux.tar.gz && sudo install ringcached-0.1.0-*-linux/ringcached /usr/bin/
+pushd ringcached-0.1.0-*-linux >/dev/null || exit
 sudo useradd --system ringcached
-sudo install -m 644 bin/deploy/systemd/ringcached.service /etc/systemd/system/
-sudo install -D -m 644 bin/deploy/systemd/ringcached.toml /etc/ringcached/ringcached.toml
+sudo install -m 644 ringcached.service /etc/systemd/system/
+sudo install -D -m 644 ringcached.toml /etc/ringcached/ringcached.toml
+popd >/dev/null || exit
 sudo systemctl enable --now ringcached
 keys fill "$LOCAL"
 systemctl disable --quiet --now ringcached
@@ -73,7 +76,7 @@ rm -r /usr/bin/ringcached /etc/systemd/system/ringcached.service /etc/ringcached
 userdel ringcached
 
 scenario "the package installs, and a reload and a restart keep the items"
-sudo apt install ./target/package/ringcached_*.deb &>/tmp/apt.log || fail "$(</tmp/apt.log)"
+sudo apt install ./ringcached_0.1.0_*.deb &>/tmp/apt.log || fail "$(</tmp/apt.log)"
 sudo systemctl enable --now ringcached
 keys fill "$LOCAL"
 sudo systemctl reload ringcached
@@ -96,8 +99,9 @@ if ringcached status --server 10.0.0.2:12211 --secret-file secret 2>/dev/null; t
 keys fill 10.0.0.1:11211
 
 scenario "HAProxy hides a restart"
+cp ringcached-0.1.0-*-linux/haproxy.cfg .
 sudo apt install haproxy &>/tmp/apt.log || fail "$(</tmp/apt.log)"
-sudo tee -a /etc/haproxy/haproxy.cfg < bin/deploy/haproxy.cfg > /dev/null
+sudo tee -a /etc/haproxy/haproxy.cfg < haproxy.cfg > /dev/null
 sudo systemctl reload haproxy
 eventually keys check "$LOCAL"
 under_load "$LOCAL" sudo systemctl restart ringcached

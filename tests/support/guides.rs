@@ -37,6 +37,7 @@ impl Guide {
         let pages = [
             "getting-started.md",
             "deploy.md",
+            "install.md",
             "operations.md",
             "namespaces.md",
             "ring.md",

@@ -51,6 +51,7 @@ fn a_release_has_all_its_parts() {
         "ringcached-bench",
         "ringcached.service",
         "ringcached.toml",
+        "compose.yaml",
         "LICENSE-MIT",
     ] {
         assert!(files.contains(&format!("{name}/{file}\n")), "{file}: {files}");

@@ -22,7 +22,7 @@ fn compose_names_each_node() {
 #[test]
 fn images_have_the_programs_version() {
     let image = concat!("ringcached:", env!("CARGO_PKG_VERSION"));
-    for file in ["docs/deploy.md", "Dockerfile", "bin/deploy/compose.yaml"] {
+    for file in ["docs/install.md", "docs/deploy.md", "Dockerfile", "bin/deploy/compose.yaml"] {
         let text = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
         assert!(text.contains(image), "{file} does not name {image}");
     }
