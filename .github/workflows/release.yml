@@ -26,6 +26,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0
 
       - name: Install Rust
         run: rustup update stable
@@ -37,6 +38,9 @@ jobs:
             echo "::error::The tag is $GITHUB_REF_NAME, but Cargo.toml says $version."
             exit 1
           fi
+
+      - name: Compare the libraries with the previous release
+        run: .ci/semver
 
       - name: Build each crate from its archive
         run: cargo publish --workspace --locked --dry-run
