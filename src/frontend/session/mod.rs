@@ -365,6 +365,11 @@ impl InputState {
             }
         };
         let parsed = text::parse(line);
+        if parsed.is_err() && text::lacks_length(line) {
+            client.counters().requests_invalid.add(1);
+            out.bytes().extend_from_slice(Refusal::BadLine.reply());
+            return Step::Close(used);
+        }
         let answered = std::mem::take(&mut self.answered) as usize;
         let command = parsed.as_ref().ok();
         let checked = InputLine { input, used, command, is_resumed: answered > 0 };

@@ -25,3 +25,19 @@ fn claimed_lengths_allocate_no_memory() {
     assert_eq!(client.send(&vec![b'x'; 1 << 20]), b"");
     assert!(!client.closed);
 }
+
+#[test]
+fn a_value_without_a_valid_length_is_never_executed() {
+    let classic =
+        ["set", "add", "replace", "append", "prepend", "cas"].map(|name| format!("{name} k 0 0"));
+    for first in [Client::new(), Client::of_user("ann", "secret")] {
+        for head in classic.iter().map(String::as_str).chain(["ms k"]) {
+            for length in ["", "-1", "7x", "2147483646", "4294967303", "x noreply"] {
+                let mut client = first.another();
+                let reply = client.ask(&format!("{head} {length}\r\nversion\r\n"));
+                assert_eq!(reply, "CLIENT_ERROR bad command line format\r\n", "{head} {length}");
+                assert!(client.closed, "{head} {length}");
+            }
+        }
+    }
+}

@@ -127,7 +127,6 @@ fn noreply_suppresses_errors_for_invalid_arguments() {
         &[
             ("incr k abc noreply\r\ntouch k 1x noreply\r\nflush_all x noreply\r\n", ""),
             ("set k abc 0 1 noreply\r\n1\r\n", ""),
-            ("set k 0 0 abc noreply\r\n", "CLIENT_ERROR bad command line format\r\n"),
             ("delete noreply\r\n", "NOT_FOUND\r\n"),
             ("get k\r\n", "END\r\n"),
         ],

@@ -11,11 +11,19 @@ struct Exchange {
 }
 
 /// Cases in which this server answers differently: the name and the reply.
-const DIFFERENCES: [(&str, &str); 1] = [
+const DIFFERENCES: [(&str, &str); 6] = [
     // memcached stores how the key of an item was first written. Here a key is only its bytes, and
     // the reply writes it as the request does.
     ("mg b64", "HD\r\nVA 1 kZm9v b\r\nx\r\nVALUE foo 0 1\r\nx\r\nEND\r\nVA 1 kfoo\r\nx\r\n"),
+    // memcached 1.6.45 goes on, and would execute the value.
+    ("set bytes negative", REFUSED_AND_CLOSED),
+    ("set bytes alpha", REFUSED_AND_CLOSED),
+    ("set too few", REFUSED_AND_CLOSED),
+    ("ms bad len", REFUSED_AND_CLOSED),
+    ("ms neg len", REFUSED_AND_CLOSED),
 ];
+
+const REFUSED_AND_CLOSED: &str = "CLIENT_ERROR bad command line format\r\n<EOF>";
 
 fn exchanges() -> Vec<Exchange> {
     let file = include_str!("../golden/memcached-1.6.45.jsonl");

@@ -6,5 +6,7 @@ mod refusal;
 pub mod reply;
 
 pub use admin::{AdminCommand, RegionHeartbeat, RemoteCommand};
-pub use parse::{Command, Read, StoreHead, claimed_body, parse, store_name, suppresses_reply};
+pub use parse::{
+    Command, Read, StoreHead, claimed_body, lacks_length, parse, store_name, suppresses_reply,
+};
 pub use refusal::Refusal;

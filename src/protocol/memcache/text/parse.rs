@@ -166,13 +166,25 @@ pub fn store_name(mode: StoreMode, compare: Option<u64>) -> &'static str {
 /// states it. These bytes must be skipped and not parsed as commands.
 #[must_use]
 pub fn claimed_body(line: &[u8]) -> Option<usize> {
+    Some(length(length_word(line)?)? + 2)
+}
+
+/// Whether a line announces a value without a valid length. Nothing after it can be trusted to be a
+/// command, because the end of the value is unknown.
+#[must_use]
+pub fn lacks_length(line: &[u8]) -> bool {
+    length_word(line).is_some_and(|word| length(word).is_none())
+}
+
+/// The word in which a storage command states its length. It is empty if the line ends too early.
+fn length_word(line: &[u8]) -> Option<&[u8]> {
     let mut words = Tokens::new(line);
     let place = match words.next()? {
         b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas" => 3,
         b"ms" => 1,
         _ => return None,
     };
-    Some(length(words.nth(place)?)? + 2)
+    Some(words.nth(place).unwrap_or_default())
 }
 
 /// Whether a refused line gets no reply. The client expects none if the line ends in `noreply` and
