@@ -1,6 +1,7 @@
 //! Counts requests by the prefix of their keys, for `stats detail`.
 
 use super::per_thread::PerThread;
+use ringcached_protocol::memcache::KeyText;
 use ringcached_sync::Locked;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -140,7 +141,7 @@ impl Prefixes {
     pub fn dump(&self, out: &mut Vec<u8>) {
         for (prefix, Counts { gets, hits, sets, deletes }) in &self.sums() {
             out.extend_from_slice(b"PREFIX ");
-            out.extend_from_slice(prefix);
+            KeyText::append_escaped(prefix, out);
             // Writing to memory does not fail.
             let _ = write!(out, " get {gets} hit {hits} set {sets} del {deletes}\r\n");
         }

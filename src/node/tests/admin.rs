@@ -3,6 +3,7 @@
 use crate::settings::Settings;
 use crate::shutdown::Shutdown;
 use crate::tests::client::{Client, START_S, transcript};
+use crate::tests::transcripts::binary::request;
 use crate::wiring::NodeHost;
 use ringcached_frontend::{CACHEDUMP_BYTES_MAX, OUTPUT_BYTES_HIGH, ShutdownMode};
 use std::sync::{Arc, mpsc};
@@ -216,4 +217,21 @@ fn caching_clients_are_notified_of_changes() {
         );
     }
     assert_eq!(client.ask("mg k v A\r\n"), "EN\r\n");
+}
+
+#[test]
+fn binary_keys_cannot_forge_the_lines_of_a_listing() {
+    let mut client = Client::with(|settings| settings.detail_enabled = true);
+    let mut watcher = client.another();
+    watcher.ask("watch mutations\r\n");
+    client.another().send(&request(0x01, &[0; 8], b"a\r\nEND\r\n\x1b:x", b"v"));
+    let listings = ["stats cachedump 1 0", "stats detail dump", "lru_crawler metadump all"]
+        .map(|command| client.ask(&format!("{command}\r\n")));
+    for listing in listings.into_iter().chain([watcher.watch_output()]) {
+        assert!(
+            listing.contains("a%0D%0AEND%0D%0A%1B") && !listing.contains('\x1b'),
+            "{listing:?}"
+        );
+    }
+    assert_eq!(client.ask("lru_crawler mgdump all\r\n"), "OK\r\nmg YQ0KRU5EDQobOng= b\r\nEN\r\n");
 }

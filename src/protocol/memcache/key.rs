@@ -1,6 +1,6 @@
-//! Base64 for keys that a text line cannot contain.
+//! Encodings for keys that a text line cannot contain.
 
-use crate::item::KEY_BYTES_MAX;
+use crate::item::{KEY_BYTES_MAX, UriEncoded};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
@@ -37,6 +37,16 @@ impl KeyText {
     #[must_use]
     pub fn is_plain(key: &[u8]) -> bool {
         key.iter().all(|byte| byte.is_ascii_graphic() || *byte >= 0x80)
+    }
+
+    /// Appends a key to a line of a listing: as it is if it is plain, and otherwise percent-encoded,
+    /// so that it can neither end the line nor control a terminal.
+    pub fn append_escaped(key: &[u8], line: &mut Vec<u8>) {
+        if Self::is_plain(key) {
+            line.extend_from_slice(key);
+        } else {
+            line.extend_from_slice(UriEncoded(key).to_string().as_bytes());
+        }
     }
 
     /// The decoded key or the encoded text.

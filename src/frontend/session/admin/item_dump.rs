@@ -115,7 +115,7 @@ fn cachedump_line(out: &mut Vec<u8>, key: Key<'_>, found: &StoredItem<'_>) {
         Expiry::At(second) => second,
     };
     out.extend_from_slice(b"ITEM ");
-    out.extend_from_slice(key.bytes());
+    KeyText::append_escaped(key.bytes(), out);
     // Writing to memory does not fail.
     let _ = write!(out, " [{} b; {expiry} s]\r\n", found.value_len());
 }
