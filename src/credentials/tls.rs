@@ -96,7 +96,8 @@ pub struct Tls {
 /// The content of the files when they were last read.
 #[derive(Debug)]
 struct Current {
-    /// One configuration for each variant of [`ClientCertificates`], in their order.
+    /// One configuration for each variant of [`ClientCertificates`], in their order. They must not
+    /// share a session cache, because a client that resumes a session shows no certificate.
     configs: [Arc<ServerConfig>; 3],
     expires_s: Option<i64>,
     read: Instant,

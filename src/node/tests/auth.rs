@@ -51,3 +51,38 @@ fn binary_clients_log_in_with_sasl() {
     assert_eq!(status_of(&anonymous.send(&request(0x0a, b"", b"", b""))), 0x20);
     assert!(anonymous.closed);
 }
+
+#[test]
+fn only_two_binary_requests_succeed_before_a_login() {
+    const VERSION: u8 = 0x0b;
+    const SASL_LIST: u8 = 0x20;
+    let first = Client::of_user("ann", "secret");
+    let shapes = [
+        (0, "", ""),
+        (4, "", ""),
+        (0, "k", ""),
+        (0, "k", "1"),
+        (4, "k", ""),
+        (8, "k", "1"),
+        (20, "k", ""),
+    ];
+    for opcode in (0..=u8::MAX).filter(|opcode| ![VERSION, SASL_LIST].contains(opcode)) {
+        for (extras, key, value) in shapes {
+            let packet = request(opcode, &vec![0; extras], key.as_bytes(), value.as_bytes());
+            let status = status_of(&first.another().send(&packet));
+            // Invalid, unauthenticated or unknown.
+            assert!(matches!(status, 0x04 | 0x20 | 0x81), "{opcode:#x}: {status:#x}");
+        }
+    }
+}
+
+#[test]
+fn switching_protocols_does_not_avoid_the_login() {
+    let mut text = Client::of_user("ann", "secret");
+    let packet = [b"\n", &request(0x1a, b"", b"k", b"1")[..], b"\n"].concat();
+    assert_eq!(text.send(&packet), b"CLIENT_ERROR unauthenticated\r\n".repeat(2));
+    let mut binary = text.another();
+    binary.send(&request(0x20, b"", b"", b""));
+    assert_eq!(binary.ask(&"version\r\n".repeat(3)), "");
+    assert!(binary.closed);
+}

@@ -14,7 +14,9 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
+use tokio_rustls::rustls::{
+    ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned, crypto,
+};
 
 /// A key on an elliptic curve that the server does not support.
 const P521: &str = "\
@@ -227,6 +229,35 @@ fn client_certificates_can_be_required() {
         io::Read::read(&mut stream, &mut [0; 1]).unwrap_err();
     }
     wait_until("the handshake error is counted", || server.stats().handshake_errors == 1);
+}
+
+#[test]
+fn a_session_cannot_be_resumed_under_other_rules() {
+    let authority = Authority::new();
+    authority.renew("cache.test");
+    let tls = Tls::open(authority.files(ClientCertificates::Ignored)).unwrap();
+    let serve = |clients| {
+        let tls = Arc::new(tls.with_client_certificates(clients));
+        TestServer::open(&config(), Some(tls), Vec::new())
+    };
+    let strict = serve(ClientCertificates::Required);
+    for lenient in [ClientCertificates::Ignored, ClientCertificates::Requested].map(serve) {
+        // Its clones share their sessions.
+        let anonymous = authority.client_config(None);
+        let handshake = |server: &TestServer| {
+            let mut stream = connect(server, "cache.test", anonymous.clone()).ok()?.0.into_inner();
+            stream.write_all(b"echo a\n").ok()?;
+            io::Read::read_exact(&mut stream, &mut [0; 2]).ok()?;
+            stream.conn.handshake_kind()
+        };
+        assert_eq!(handshake(&lenient), Some(HandshakeKind::Full));
+        assert_eq!(handshake(&lenient), Some(HandshakeKind::Resumed));
+        assert_eq!(handshake(&strict), None);
+        // A reload may have removed the authority that a session relied on.
+        assert_eq!(handshake(&lenient), Some(HandshakeKind::Resumed));
+        tls.renewal().unwrap()();
+        assert_eq!(handshake(&lenient), Some(HandshakeKind::Full));
+    }
 }
 
 #[test]

@@ -132,3 +132,15 @@ fn noreply_suppresses_errors_for_invalid_arguments() {
         ],
     );
 }
+
+#[test]
+fn a_value_of_spaces_is_not_a_number() {
+    let mut client = Client::new();
+    let refused = "CLIENT_ERROR cannot increment or decrement non-numeric value\r\n".repeat(3);
+    for len in [0, 1, 30, 70_000] {
+        let spaces = " ".repeat(len);
+        client.ask(&format!("set k 0 0 {len}\r\n{spaces}\r\n"));
+        assert_eq!(client.ask("incr k 1\r\ndecr k 1\r\nma k\r\n"), refused);
+        assert!(client.ask("mg k v\r\n") == format!("VA {len}\r\n{spaces}\r\n"), "{len}");
+    }
+}
