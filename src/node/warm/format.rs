@@ -23,7 +23,7 @@
 
 use ringcached_protocol::item::{
     Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp,
-    Version,
+    VERSION_UNIX_MS_MAX, Version,
 };
 use ringcached_ring::NodeId;
 use std::io;
@@ -175,7 +175,7 @@ impl FileHeader {
             node: (flags & HAS_NODE != 0).then_some(node),
         };
         let written = Timestamp::from_unix_ms(word()?);
-        let floor = Version(word()?);
+        let floor = version(word()?)?;
         let flush_at = Some(word()?).filter(|&at| at != 0).map(Timestamp::from_unix_ms);
         Some(Self { origin, written, floor, flush_at })
     }
@@ -267,7 +267,7 @@ impl ItemHead<'_> {
 pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let [item_flags, key_len] = *split(rest, 2)?.first_chunk()?;
     let value_len = u32(rest)? as usize;
-    let version = Version(u64(rest)?);
+    let version = version(u64(rest)?)?;
     let expiry = Expiry::from_word(u32(rest)?);
     let flags = u32(rest)?;
     let cas = u64(rest)?;
@@ -293,7 +293,12 @@ pub(super) fn append_forgotten(slot: u32, version: Version, into: &mut Vec<u8>) 
 
 /// Reads the next slot of a chunk, and advances `rest` behind it. None if the bytes are too few.
 pub(super) fn forgotten(rest: &mut &[u8]) -> Option<(u32, Version)> {
-    Some((u32(rest)?, Version(u64(rest)?)))
+    Some((u32(rest)?, version(u64(rest)?)?))
+}
+
+/// Refuses a version that leaves no room for those of later writes.
+fn version(word: u64) -> Option<Version> {
+    Some(Version(word)).filter(|version| version.unix_ms() <= VERSION_UNIX_MS_MAX)
 }
 
 fn split<'a>(rest: &mut &'a [u8], bytes: usize) -> Option<&'a [u8]> {

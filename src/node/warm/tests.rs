@@ -605,3 +605,12 @@ fn the_slots_that_a_bridge_withholds_are_not_written() {
 fn the_file_of_an_empty_memory_has_only_a_header() {
     assert_eq!(written(&empty()).len(), HEADER_BYTES + CHUNK_HEAD_BYTES);
 }
+
+#[test]
+fn a_floor_above_all_future_writes_is_refused() {
+    let store = empty();
+    let header = FileHeader { floor: Version(u64::MAX), ..header(&store) };
+    let mut bytes = Vec::new();
+    write(only(&store), &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    assert!(matches!(read_again(&bytes, NOW, &empty()), Err(ReadError::Damaged)));
+}
