@@ -18,7 +18,8 @@ mod remote_metrics;
 pub(crate) mod ring;
 pub(crate) mod settings;
 pub(crate) mod slots;
-pub(crate) use crate::settings::Settings;
+
+use crate::settings::Settings;
 use crate::statistics::connections::ConnectionLines;
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;
