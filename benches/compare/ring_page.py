@@ -21,7 +21,7 @@ PAGE = ROOT / "docs/ring-benchmark.md"
 PART = re.compile(
     r"^```sh\nringcached-bench (?P<arguments>ring.*)\n```$"
     r"|^```text\n(?P<output>(?:.*\n)*?)```$"
-    r"|\((?P<picture>pictures/ring-benchmark(?:-(?P<chart>\w+))?\.svg)\)",
+    r"|\((?P<picture>pictures/ring-benchmark(?:-(?P<chart>[\w-]+))?\.svg)\)",
     re.MULTILINE,
 )
 
@@ -34,6 +34,9 @@ def build():
 def run(program, arguments, charts):
     """Returns what the page shows of a run: all of a default run, and only the table of the others."""
     print(f"ringcached-bench {arguments}", flush=True)
+    # A picture must not come from an earlier command.
+    for chart in Path(charts).iterdir():
+        chart.unlink()
     command = [program, *shlex.split(arguments), "--svg", charts]
     output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     if arguments == "ring":

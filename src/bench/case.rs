@@ -1,35 +1,81 @@
 //! One row of the comparison: an algorithm on clusters of one size.
 
 use super::census::KeyCensus;
+use super::comparison::Conditions;
 use super::figure::Figure;
-use super::keys::Keys;
-use super::placement::{Algorithm, Parameter, Setup};
-use super::scenario::Scenario;
+use super::noise::NoiseFloor;
+use super::placement::{Algorithm, Setup};
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::SplitMix64;
+use ringcached_ring::analysis::fair_shares;
 use ringcached_ring::{Layout, Node, NodeId, ZoneId};
-use std::collections::BTreeMap;
+use ringcached_terminal::numbers::counted;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An algorithm, and the kind of cluster to measure it on.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
     pub(crate) algorithm: Algorithm,
     pub(crate) nodes: usize,
-    /// Assigned to the nodes in turn.
-    pub(crate) weights: Vec<u32>,
+    pub(crate) kind: ClusterKind,
+    pub(crate) layout: Layout,
+}
+
+/// What a cluster asks of an algorithm, whatever its size.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterKind {
+    pub(crate) copies: u8,
     /// Assigned to the nodes in turn.
     pub(crate) zones: Vec<ZoneId>,
-    pub(crate) layout: Layout,
+    /// Assigned to the nodes in turn.
+    pub(crate) weights: Vec<u32>,
+}
+
+impl ClusterKind {
+    /// The problem that all the algorithms were designed for.
+    pub(crate) fn plain() -> Self {
+        Self { copies: 1, zones: vec![ZoneId(0)], weights: vec![1] }
+    }
+
+    /// A cache in three availability zones, with machines of two sizes in each.
+    pub(crate) fn replicated() -> Self {
+        Self {
+            copies: Layout::default().copies,
+            zones: (0..3).map(ZoneId).collect(),
+            weights: vec![1, 2],
+        }
+    }
+
+    pub(crate) fn zone_count(&self) -> usize {
+        self.zones.iter().collect::<BTreeSet<_>>().len()
+    }
+
+    /// The weights as `--weights` takes them.
+    pub(crate) fn weight_list(&self) -> String {
+        self.weights.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// As in "2 copies, 3 zones, weights 1,2".
+    pub(crate) fn describe(&self) -> String {
+        let copies = if self.copies == 1 { "copy" } else { "copies" };
+        let weights = match *self.weights {
+            [_] => "equal weights".to_owned(),
+            _ => format!("weights {}", self.weight_list()),
+        };
+        format!("{} {copies}, {}, {weights}", self.copies, counted(self.zone_count(), "zone"))
+    }
 }
 
 /// The results of one case.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
     pub(crate) case: Case,
-    /// Counts are means over the clusters, and times are medians over the rounds.
+    /// Loads are means over the clusters, movement is that of all changes together, and times are
+    /// medians over the rounds.
     pub(crate) figures: BTreeMap<Figure, f64>,
-    /// The primaries of each node of the first cluster, relative to its fair share.
+    /// The copies on each node of the first cluster, relative to its fair share.
     pub(crate) loads: Vec<f64>,
+    pub(crate) floor: NoiseFloor,
 }
 
 impl Row {
@@ -43,30 +89,36 @@ impl Case {
     ///
     /// # Errors
     /// Says why the algorithm does not support this kind of cluster.
-    pub(crate) fn count(
-        &self,
-        keys: &Keys,
-        scenarios: &[Scenario],
-        clusters: u64,
-    ) -> Result<Row, String> {
-        let mut values: BTreeMap<Figure, Vec<f64>> = BTreeMap::new();
+    pub(crate) fn count(&self, conditions: &Conditions) -> Result<Row, String> {
+        let mut fractions: BTreeMap<Figure, (f64, f64)> = BTreeMap::new();
+        let mut add = |figure, numerator: f64, denominator: f64| {
+            let sums = fractions.entry(figure).or_default();
+            *sums = (sums.0 + numerator, sums.1 + denominator);
+        };
         let mut loads = Vec::new();
-        for number in 0..clusters {
+        for number in 0..conditions.clusters {
             let (setup, mut random) = self.cluster(number);
-            let change =
-                |&scenario: &Scenario| Some((scenario, scenario.apply(&setup, &mut random)?));
-            let changes = scenarios.iter().filter_map(change).collect();
-            let census = KeyCensus::take(&self.algorithm, setup, changes, keys)?;
-            for (figure, value) in census.figures {
-                values.entry(figure).or_default().push(value);
+            let census = KeyCensus::take(&self.algorithm, &setup, &conditions.keys)?;
+            for (figure, value) in census.figures() {
+                add(figure, value, 1.0);
+            }
+            for scenario in &conditions.scenarios {
+                // The turns go on from cluster to cluster, to reach every zone and weight.
+                let turns = (number as usize * conditions.changes..).take(conditions.changes);
+                let changes = turns.filter_map(|turn| scenario.apply(&setup, turn, &mut random));
+                for copies in changes.filter_map(|after| census.movement(&after)) {
+                    add(scenario.figure(), copies.moved as f64, copies.needed as f64);
+                }
             }
             if number == 0 {
                 loads = census.loads;
             }
         }
-        let mean = |values: Vec<f64>| values.iter().sum::<f64>() / values.len() as f64;
-        let figures = values.into_iter().map(|(figure, values)| (figure, mean(values))).collect();
-        Ok(Row { case: self.clone(), figures, loads })
+        fractions.retain(|_, sums| sums.1 > 0.0);
+        let figures =
+            fractions.into_iter().map(|(figure, sums)| (figure, sums.0 / sums.1)).collect();
+        let floor = conditions.repetition.noise_floor(&self.shares());
+        Ok(Row { case: self.clone(), figures, loads, floor })
     }
 
     /// The cluster with this number, and the generator that picks its changes. Neither depends on
@@ -74,23 +126,24 @@ impl Case {
     pub(crate) fn cluster(&self, number: u64) -> (Setup, SplitMix64) {
         let seed = self.layout.seed.wrapping_add(number);
         let mut random = SplitMix64::seed_from_u64(seed);
-        let node = |index: usize| Node {
-            id: NodeId(random.next_u64()),
-            zone: self.zones[index % self.zones.len()],
-            weight: self.weights[index % self.weights.len()],
-        };
-        let nodes = (0..self.nodes).map(node).collect();
-        (Setup { nodes, layout: Layout { seed, ..self.layout } }, random)
+        let ClusterKind { copies, zones, weights } = &self.kind;
+        let nodes = (0..self.nodes).map(|_| Node::new(NodeId(random.next_u64()))).collect();
+        let mut setup = Setup::new(nodes, Layout { seed, copies: *copies, ..self.layout });
+        for (index, node) in setup.nodes.iter_mut().enumerate() {
+            node.zone = zones[index % zones.len()];
+            node.weight = weights[index % weights.len()];
+        }
+        (setup, random)
     }
 
-    /// The layout, if the algorithm uses this parameter of it.
-    pub(crate) fn layout_using(&self, parameter: Parameter) -> Option<Layout> {
-        self.algorithm.parameters.contains(&parameter).then_some(self.layout)
+    /// Whether both cases are measured on the same clusters.
+    pub(crate) fn competes_with(&self, other: &Self) -> bool {
+        self.nodes == other.nodes && self.kind == other.kind
     }
 
-    /// The fraction of the keys that the lightest node should get.
-    pub(crate) fn smallest_share(&self) -> f64 {
-        let weights = self.weights.iter().cycle().take(self.nodes).map(|&weight| f64::from(weight));
-        weights.clone().fold(f64::INFINITY, f64::min) / weights.sum::<f64>()
+    /// The fraction of the keys of which each node should hold a copy.
+    fn shares(&self) -> Vec<f64> {
+        let (setup, _) = self.cluster(0);
+        fair_shares(&setup.nodes, setup.copies() as u8).iter().map(|share| share.copies).collect()
     }
 }

@@ -3,22 +3,26 @@
 
 use super::case::{Case, Row};
 use super::keys::Keys;
+use super::noise::Repetition;
 use super::scenario::Scenario;
 use super::timing::Stopwatch;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
-/// Each thread holds several rings, and the largest take a gigabyte to build.
+/// Each thread holds two rings, and the largest take a gigabyte to build.
 const THREADS_MAX: usize = 8;
 
 /// The conditions that all rows of a table share.
 #[derive(Clone, Debug)]
 pub(crate) struct Conditions {
     pub(crate) keys: Keys,
+    pub(crate) repetition: Repetition,
     pub(crate) scenarios: Vec<Scenario>,
     /// The number of random clusters for each case.
     pub(crate) clusters: u64,
+    /// How often each scenario is tried on each cluster.
+    pub(crate) changes: usize,
     /// The number of timing rounds; zero skips the timing.
     pub(crate) rounds: usize,
 }
@@ -37,7 +41,7 @@ impl Conditions {
         let work = &|sender: mpsc::SyncSender<_>| loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(case) = cases.get(index) else { return };
-            let row = case.count(&self.keys, &self.scenarios, self.clusters);
+            let row = case.count(self);
             if sender.send((index, row)).is_err() {
                 return;
             }

@@ -3,30 +3,23 @@
 use ringcached_terminal::numbers::{binary_bytes, rounded};
 
 /// One measured quantity. Load is relative to a node's fair share, and movement to the keys that
-/// had to move. Figures without "copies" in their name count only the first copy of each key.
+/// had to move. Both count all copies of a key, unless the name says "primary".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Figure {
     FullestNode,
     EmptiestNode,
     Stddev,
-    CopiesFullestNode,
-    CopiesEmptiestNode,
-    CopiesStddev,
+    FullestPrimary,
+    EmptiestPrimary,
     JoinMoved,
-    JoinCopiesMoved,
     LeaveMoved,
-    LeaveCopiesMoved,
     ZoneLossMoved,
-    ZoneLossCopiesMoved,
     ResizeMoved,
-    ResizeCopiesMoved,
     /// The time to hash a key with xxh3, as a baseline.
     HashNs,
-    /// The time to hash a key and find its primary.
-    LookupNs,
     /// The time to hash a key and find all its owners.
-    OwnersNs,
-    /// Like `LookupNs`, but each lookup has to wait for the previous one.
+    LookupNs,
+    /// The time to find the primary, if each lookup has to wait for the previous one.
     LatencyNs,
     BuildMs,
     MemoryBytes,
@@ -34,24 +27,18 @@ pub(crate) enum Figure {
 
 impl Figure {
     /// All figures, in display order.
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::FullestNode,
         Self::EmptiestNode,
         Self::Stddev,
-        Self::CopiesFullestNode,
-        Self::CopiesEmptiestNode,
-        Self::CopiesStddev,
+        Self::FullestPrimary,
+        Self::EmptiestPrimary,
         Self::JoinMoved,
-        Self::JoinCopiesMoved,
         Self::LeaveMoved,
-        Self::LeaveCopiesMoved,
         Self::ZoneLossMoved,
-        Self::ZoneLossCopiesMoved,
         Self::ResizeMoved,
-        Self::ResizeCopiesMoved,
         Self::HashNs,
         Self::LookupNs,
-        Self::OwnersNs,
         Self::LatencyNs,
         Self::BuildMs,
         Self::MemoryBytes,
@@ -62,7 +49,21 @@ impl Figure {
         self.properties().0
     }
 
-    /// The name in tables and charts.
+    /// The name in tables, which have to fit a terminal.
+    pub(crate) fn short_heading(self) -> String {
+        self.heading().trim_start_matches("Moved on ").trim_end_matches(" node").to_uppercase()
+    }
+
+    /// How far a value is from perfect, for loads, and otherwise the value itself. Lower is better.
+    pub(crate) fn cost(self, value: f64) -> f64 {
+        match self {
+            Self::FullestNode | Self::FullestPrimary => value - 1.0,
+            Self::EmptiestNode | Self::EmptiestPrimary => 1.0 - value,
+            _ => value,
+        }
+    }
+
+    /// The name in charts.
     pub(crate) fn heading(self) -> &'static str {
         self.properties().1
     }
@@ -77,20 +78,14 @@ impl Figure {
             Self::FullestNode => ("fullest_node", "Fullest node", deviation),
             Self::EmptiestNode => ("emptiest_node", "Emptiest node", deviation),
             Self::Stddev => ("stddev", "Stddev", percent),
-            Self::CopiesFullestNode => ("copies_fullest_node", "Fullest by copies", deviation),
-            Self::CopiesEmptiestNode => ("copies_emptiest_node", "Emptiest by copies", deviation),
-            Self::CopiesStddev => ("copies_stddev", "Stddev by copies", percent),
+            Self::FullestPrimary => ("fullest_primary", "Fullest primary", deviation),
+            Self::EmptiestPrimary => ("emptiest_primary", "Emptiest primary", deviation),
             Self::JoinMoved => ("join_moved", "Moved on join", times),
-            Self::JoinCopiesMoved => ("join_copies_moved", "Copies on join", times),
             Self::LeaveMoved => ("leave_moved", "Moved on leave", times),
-            Self::LeaveCopiesMoved => ("leave_copies_moved", "Copies on leave", times),
             Self::ZoneLossMoved => ("zone_loss_moved", "Moved on zone loss", times),
-            Self::ZoneLossCopiesMoved => ("zone_loss_copies_moved", "Copies on zone loss", times),
             Self::ResizeMoved => ("resize_moved", "Moved on resize", times),
-            Self::ResizeCopiesMoved => ("resize_copies_moved", "Copies on resize", times),
             Self::HashNs => ("hash_ns", "Hash alone", nanoseconds),
             Self::LookupNs => ("lookup_ns", "Lookup", nanoseconds),
-            Self::OwnersNs => ("owners_ns", "All owners", nanoseconds),
             Self::LatencyNs => ("latency_ns", "Latency", nanoseconds),
             Self::BuildMs => ("build_ms", "Build", milliseconds),
             Self::MemoryBytes => ("memory_bytes", "Memory", |bytes| binary_bytes(bytes as u64)),

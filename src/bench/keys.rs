@@ -4,7 +4,6 @@
 use rand::{Rng, RngExt, SeedableRng};
 use rand_xoshiro::SplitMix64;
 use std::str::FromStr;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Which keys are requested, and how often.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -98,16 +97,6 @@ impl Keys {
         keys
     }
 
-    /// Counts how often the keys repeat.
-    #[must_use]
-    pub fn repetition(&self) -> Repetition {
-        let mut hashes: Vec<u64> = self.iter().map(xxh3_64).collect();
-        hashes.sort_unstable();
-        let counts = hashes.chunk_by(u64::eq).map(|equal| equal.len() as f64);
-        let squares: f64 = counts.clone().map(|count| count * count).sum();
-        Repetition { distinct: counts.count(), effective: (self.len() as f64).powi(2) / squares }
-    }
-
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -118,24 +107,6 @@ impl Keys {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
-    }
-}
-
-/// How often the keys of a list repeat.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Repetition {
-    /// The number of different keys.
-    pub distinct: usize,
-    /// The effective sample size: how many equally popular keys would spread as evenly as these.
-    pub effective: f64,
-}
-
-impl Repetition {
-    /// The standard deviation of a node's load, relative to its fair `share` of the keys, if a
-    /// perfect hash placed them.
-    #[must_use]
-    pub fn noise(self, share: f64) -> f64 {
-        ((1.0 - share) / share / self.effective).sqrt()
     }
 }
 
@@ -194,15 +165,6 @@ mod tests {
         assert!(keys.cycled(7).iter().eq(keys.iter().take(7)));
         assert!(keys.cycled(40).iter().eq(keys.iter().chain(keys.iter())));
         assert!(Keys::default().cycled(5).is_empty());
-    }
-
-    #[test]
-    fn repeating_keys_does_not_reduce_the_noise() {
-        let once = Keys::draw(Distribution::Sequential, 900, 0);
-        let repetition = once.cycled(2700).repetition();
-        assert_eq!(repetition, once.repetition());
-        assert_eq!(repetition.distinct, 900);
-        assert!((repetition.noise(0.1) - 0.1).abs() < 1e-9);
     }
 
     #[test]

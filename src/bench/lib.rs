@@ -16,15 +16,18 @@ mod figure;
 mod key_file;
 mod keys;
 pub mod load;
+mod noise;
 mod own;
 mod placement;
 mod rivals;
 pub mod scale;
 mod scenario;
 mod timing;
+mod tuning;
 
-pub use keys::{Distribution, Keys, Repetition};
-pub use placement::{Algorithm, Family, Parameter, Placement, Setup};
+pub use keys::{Distribution, Keys};
+pub use placement::{Algorithm, Family, Placement, Setup};
+pub use tuning::Parameter;
 
 use std::iter;
 

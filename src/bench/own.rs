@@ -1,63 +1,47 @@
 //! ringcached's own ring, as one of the algorithms to compare.
 
-use super::keys::Keys;
-use super::placement::{Algorithm, Family, Parameter, Placement, Setup};
-use ringcached_ring::Ring;
-use std::hint::black_box;
+use super::placement::{Algorithm, Family, Placement, key_hash};
+use super::tuning::Parameter;
+use ringcached_ring::{KeyHash, Owners, Ring};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
     name: "ringcached",
     origin: concat!("ringcached ", env!("CARGO_PKG_VERSION")),
     hash: "xxh3",
     family: Family::VnodeRing,
-    weighted: true,
     replicated: true,
-    parameters: &[Parameter::Vnodes, Parameter::Slots, Parameter::Bound],
-    build: |setup| Ok(Box::new(OwnRing::new(setup)?)),
+    parameters: Parameter::ALL,
+    build: |setup| {
+        let ring = Ring::new(&setup.layout, &setup.nodes).map_err(|error| error.to_string())?;
+        Ok(Box::new(OwnRing(ring)))
+    },
 };
 
-struct OwnRing {
-    ring: Ring,
-    /// For each of the ring's node indexes, the node's index in the setup. The ring orders nodes by
-    /// id.
-    places: Vec<u16>,
-}
+struct OwnRing(Ring);
 
 impl OwnRing {
-    fn new(setup: &Setup) -> Result<Self, String> {
-        let ring = Ring::new(&setup.layout, &setup.nodes).map_err(|error| error.to_string())?;
-        let mut places = vec![0; setup.nodes.len()];
-        for (place, node) in (0..).zip(&setup.nodes) {
-            places[ring.index_of(node.id).expect("built from these nodes") as usize] = place;
-        }
-        Ok(Self { ring, places })
+    #[inline]
+    fn look_up(&self, key: &[u8]) -> Owners {
+        self.0.owners(KeyHash(key_hash(self.0.table().seed(), key)))
     }
 }
 
 impl Placement for OwnRing {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
-        self.places[self.ring.owners_of(key).primary() as usize]
+        self.look_up(key).primary()
     }
 
+    #[inline]
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
-        let found = self.ring.owners_of(key).iter().map(|owner| self.places[owner as usize]);
-        owners.iter_mut().zip(found).map(|(owner, place)| *owner = place).count()
+        let found = self.look_up(key);
+        for (owner, node) in owners.iter_mut().zip(found) {
+            *owner = node;
+        }
+        owners.len().min(found.len())
     }
 
     fn bytes(&self) -> Option<usize> {
-        Some(self.ring.bytes())
+        Some(self.0.bytes())
     }
-
-    /// The server uses the ring's own indexes, so the timed loop does not translate them.
-    fn look_up_all(&self, keys: &Keys) -> u64 {
-        sum(keys, |key| u64::from(self.ring.owners_of(key).primary()))
-    }
-
-    fn look_up_all_owners(&self, keys: &Keys, _copies: usize) -> u64 {
-        sum(keys, |key| u64::from(black_box(self.ring.owners_of(key)).primary()))
-    }
-}
-
-fn sum(keys: &Keys, mut look_up: impl FnMut(&[u8]) -> u64) -> u64 {
-    keys.iter().fold(0, |sum, key| sum.wrapping_add(look_up(black_box(key))))
 }

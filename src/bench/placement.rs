@@ -1,16 +1,31 @@
 //! The common interface of all key placement algorithms.
 
 use super::keys::Keys;
-use ringcached_ring::{Layout, Node};
+use super::tuning::Parameter;
+use ringcached_ring::{COPIES_MAX, KeyHash, Layout, Node};
 use std::hint::black_box;
 
 /// The input from which a placement is built.
 #[derive(Clone, Debug)]
 pub struct Setup {
     /// The nodes. Their order defines the node indexes.
-    pub nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// The seed, the copies, and the parameters that only some algorithms use.
-    pub layout: Layout,
+    pub(crate) layout: Layout,
+}
+
+impl Setup {
+    /// Sorts the nodes by ID, as a ring does, so that no algorithm has to translate its indexes.
+    #[must_use]
+    pub fn new(mut nodes: Vec<Node>, layout: Layout) -> Self {
+        nodes.sort_unstable_by_key(|node| node.id);
+        Self { nodes, layout }
+    }
+
+    /// The number of owners of each key.
+    pub(crate) fn copies(&self) -> usize {
+        self.nodes.len().min(self.layout.copies.into())
+    }
 }
 
 /// A placement of keys on the nodes of one [`Setup`]. Nodes are identified by their index in that
@@ -20,10 +35,16 @@ pub trait Placement {
     fn primary(&self, key: &[u8]) -> u16;
 
     /// Writes the distinct owners of `key` into `owners`, primary first, and returns their number.
-    /// Algorithms without replication write one.
+    /// Ask for no more than the setup's copies. Algorithms without replication write one.
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
         owners[0] = self.primary(key);
         1
+    }
+
+    /// The placement after the nodes have changed, if it depends on this one. Most algorithms need
+    /// no history, and are built again instead.
+    fn updated(&self, _setup: &Setup) -> Option<Box<dyn Placement>> {
+        None
     }
 
     /// The memory that the placement uses, if it is known.
@@ -33,18 +54,19 @@ pub trait Placement {
 
     /// Looks up the primary of every key and returns the sum. A default method is compiled once for
     /// each implementation. The calls in the loop are therefore direct and can be inlined, as in a
-    /// user's program.
+    /// user's program. No algorithm overrides the timed loops.
     fn look_up_all(&self, keys: &Keys) -> u64 {
         keys.iter().fold(0, |sum, key| sum.wrapping_add(u64::from(self.primary(black_box(key)))))
     }
 
-    /// Looks up all owners of every key and returns a sum that depends on them.
+    /// Looks up all owners of every key and returns their sum.
     fn look_up_all_owners(&self, keys: &Keys, copies: usize) -> u64 {
-        let mut owners = [0_u16; ringcached_ring::COPIES_MAX as usize];
-        keys.iter().fold(0, |sum, key| {
-            let found = self.owners(black_box(key), &mut owners[..copies]);
-            sum.wrapping_add(u64::from(black_box(&owners)[found - 1]))
-        })
+        match copies {
+            1 => self.look_up_all(keys),
+            2 => sum_of_owners::<2>(self, keys),
+            3 => sum_of_owners::<3>(self, keys),
+            _ => sum_of_owners::<{ COPIES_MAX as usize }>(self, keys),
+        }
     }
 
     /// Looks up keys one after the other, where each key depends on the result before. The loop
@@ -86,8 +108,6 @@ pub struct Algorithm {
     pub hash: &'static str,
     /// How the algorithm finds a key's node.
     pub family: Family,
-    /// Whether the algorithm supports node weights.
-    pub weighted: bool,
     /// Whether the algorithm returns distinct owners for several copies.
     pub replicated: bool,
     /// The parts of the layout that the algorithm uses, besides the seed and the copies.
@@ -96,21 +116,17 @@ pub struct Algorithm {
     pub build: fn(&Setup) -> Result<Box<dyn Placement>, String>,
 }
 
-impl Algorithm {
-    /// The number of owners that the algorithm gives each key in this setup.
-    pub(crate) fn copies(&self, setup: &Setup) -> u8 {
-        let nodes = u8::try_from(setup.nodes.len()).unwrap_or(u8::MAX);
-        if self.replicated { setup.layout.copies.min(nodes) } else { 1 }
-    }
+/// The hash of a key, for every algorithm that accepts ours. It is most of a table lookup's time, so
+/// the compiler would pick the winner if it were free to inline it in one loop and not in another.
+#[inline(never)]
+pub(crate) fn key_hash(seed: u64, key: &[u8]) -> u64 {
+    KeyHash::new(seed, key).0
 }
 
-/// A part of the layout that only some algorithms use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Parameter {
-    /// The points on the ring for each unit of weight.
-    Vnodes,
-    /// The size of the lookup table.
-    Slots,
-    /// How far a node may be filled above its fair share.
-    Bound,
+fn sum_of_owners<const COPIES: usize>(placement: &(impl Placement + ?Sized), keys: &Keys) -> u64 {
+    keys.iter().fold(0, |sum, key| {
+        let mut owners = [0; COPIES];
+        placement.owners(black_box(key), &mut owners);
+        owners.into_iter().map(u64::from).fold(sum, u64::wrapping_add)
+    })
 }

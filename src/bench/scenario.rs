@@ -20,35 +20,33 @@ pub(crate) enum Scenario {
 }
 
 impl Scenario {
-    /// The figures for the primaries and for the copies that this change moves.
-    pub(super) fn figures(self) -> [Figure; 2] {
+    /// The figure for the copies that this change moves.
+    pub(super) fn figure(self) -> Figure {
         match self {
-            Self::Join => [Figure::JoinMoved, Figure::JoinCopiesMoved],
-            Self::Leave => [Figure::LeaveMoved, Figure::LeaveCopiesMoved],
-            Self::ZoneLoss => [Figure::ZoneLossMoved, Figure::ZoneLossCopiesMoved],
-            Self::Resize => [Figure::ResizeMoved, Figure::ResizeCopiesMoved],
+            Self::Join => Figure::JoinMoved,
+            Self::Leave => Figure::LeaveMoved,
+            Self::ZoneLoss => Figure::ZoneLossMoved,
+            Self::Resize => Figure::ResizeMoved,
         }
     }
 
-    /// The setup after the change; `None` if no node would be left.
-    pub(super) fn apply(self, setup: &Setup, random: &mut SplitMix64) -> Option<Setup> {
+    /// The setup after the change has hit the node whose `turn` it is, or a node like it has joined.
+    /// `None` if too few nodes are left, so that the lost copies have nowhere to move to.
+    pub(super) fn apply(
+        self,
+        setup: &Setup,
+        turn: usize,
+        random: &mut SplitMix64,
+    ) -> Option<Setup> {
         let mut nodes = setup.nodes.clone();
-        // The last node is a special case for algorithms that number their nodes, and would make
-        // their results a matter of luck.
-        let chosen = (random.next_u64() % nodes.len().saturating_sub(1).max(1) as u64) as usize;
+        let index = turn % nodes.len();
+        let chosen = nodes[index];
         match self {
-            Self::Join => nodes.push(Node { id: NodeId(random.next_u64()), ..nodes[0] }),
-            // Filling the gap with the last node is the best that those algorithms can do.
-            Self::Leave => drop(nodes.swap_remove(chosen)),
-            Self::ZoneLoss => {
-                for index in (0..nodes.len()).rev() {
-                    if nodes[index].zone == setup.nodes[chosen].zone {
-                        nodes.swap_remove(index);
-                    }
-                }
-            }
-            Self::Resize => nodes[chosen].weight *= 2,
+            Self::Join => nodes.push(Node { id: NodeId(random.next_u64()), ..chosen }),
+            Self::Leave => nodes.retain(|node| node.id != chosen.id),
+            Self::ZoneLoss => nodes.retain(|node| node.zone != chosen.zone),
+            Self::Resize => nodes[index].weight *= 2,
         }
-        (!nodes.is_empty()).then_some(Setup { nodes, layout: setup.layout })
+        (nodes.len() >= setup.copies()).then(|| Setup::new(nodes, setup.layout))
     }
 }

@@ -3,20 +3,19 @@
 
 use super::figure::Figure;
 use super::keys::Keys;
-use super::placement::{Algorithm, Placement, Setup};
-use ringcached_ring::KeyHash;
+use super::placement::{Algorithm, Placement, Setup, key_hash};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
-/// The time that one loop should take. Slow algorithms get fewer keys to match it.
+/// The least time to measure. Fast algorithms go through the keys several times to fill it.
 const LOOP_NS: f64 = 2e6;
 
 /// Fewer keys than this would let the branch predictor learn them.
 const LOOP_KEYS_MIN: usize = 5000;
 
-/// The most keys in a loop, whatever the clock says.
-const LOOP_KEYS_MAX: usize = 500_000;
+/// More keys than this would compete with the tables for the processor's caches.
+const LOOP_KEYS_MAX: usize = 30_000;
 
 /// The number of timed builds. The first also pays for getting memory from the system.
 const BUILDS: usize = 3;
@@ -45,12 +44,11 @@ impl Stopwatch {
                 break placement;
             }
         };
-        let lookup_ns = ns_per_key(&keys.cycled(LOOP_KEYS_MIN), |keys| placement.look_up_all(keys));
         Ok(Self {
             placement,
-            keys: keys.cycled(((LOOP_NS / lookup_ns) as usize).clamp(LOOP_KEYS_MIN, LOOP_KEYS_MAX)),
+            keys: keys.cycled(keys.len().clamp(LOOP_KEYS_MIN, LOOP_KEYS_MAX)),
             seed: setup.layout.seed,
-            copies: algorithm.copies(setup).into(),
+            copies: setup.copies(),
             times: BTreeMap::from([(Figure::BuildMs, builds_ms)]),
         })
     }
@@ -59,15 +57,12 @@ impl Stopwatch {
     pub(crate) fn run_round(&mut self) {
         let Self { placement, keys, seed, copies, times } = self;
         // The other algorithms have had the processor's caches since the last round.
-        black_box(placement.look_up_all(keys));
+        black_box(placement.look_up_all_owners(keys, *copies));
         let mut time = |figure, run: &dyn Fn(&Keys) -> u64| {
             times.entry(figure).or_default().push(ns_per_key(keys, run));
         };
-        time(Figure::LookupNs, &|keys| placement.look_up_all(keys));
+        time(Figure::LookupNs, &|keys| placement.look_up_all_owners(keys, *copies));
         time(Figure::LatencyNs, &|keys| placement.look_up_chained(keys));
-        if *copies > 1 {
-            time(Figure::OwnersNs, &|keys| placement.look_up_all_owners(keys, *copies));
-        }
         time(Figure::HashNs, &|keys| hash_all(keys, *seed));
     }
 
@@ -81,14 +76,21 @@ impl Stopwatch {
 }
 
 fn hash_all(keys: &Keys, seed: u64) -> u64 {
-    let hash = |key| KeyHash::new(black_box(seed), black_box(key)).0;
+    let hash = |key| key_hash(seed, black_box(key));
     keys.iter().fold(0, |sum, key| sum.wrapping_add(hash(key)))
 }
 
-fn ns_per_key(keys: &Keys, run: impl FnOnce(&Keys) -> u64) -> f64 {
+fn ns_per_key(keys: &Keys, run: impl Fn(&Keys) -> u64) -> f64 {
     let start = cpu_ns();
-    black_box(run(black_box(keys)));
-    (cpu_ns() - start) / keys.len().max(1) as f64
+    let mut lookups = 0;
+    loop {
+        black_box(run(black_box(keys)));
+        lookups += keys.len();
+        let elapsed = cpu_ns() - start;
+        if elapsed >= LOOP_NS {
+            return elapsed / lookups as f64;
+        }
+    }
 }
 
 fn cpu_ns() -> f64 {

@@ -23,7 +23,7 @@ pub(crate) fn rivals(criterion: &mut Criterion) {
     });
     for nodes in [10, 100, 1000] {
         let size = Size { vnodes: VNODES, ..Size::new(nodes, 16) };
-        let setup = Setup { nodes: size.nodes(), layout: size.layout() };
+        let setup = Setup::new(size.nodes(), size.layout());
         for algorithm in algorithms() {
             let id = BenchmarkId::new(algorithm.name, nodes);
             match (algorithm.build)(&setup) {

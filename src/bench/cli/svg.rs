@@ -10,6 +10,9 @@ pub(super) const WIDTH: f64 = 1280.0;
 pub(super) const HEIGHT: f64 = 720.0;
 pub(super) const MARGIN: f64 = 48.0;
 
+/// The width of text in a terminal.
+pub(super) const COLUMNS: usize = 80;
+
 pub(super) const INK: &str = "#1f2328";
 pub(super) const MUTED: &str = "#59636e";
 pub(super) const GRID: &str = "#e3e7eb";
@@ -172,7 +175,8 @@ pub(super) fn save(folder: &Path, pictures: &[(String, String)]) -> Result<(), C
         fs::write(folder.join(name), picture).map_err(failed)?;
     }
     let names: Vec<&str> = pictures.iter().map(|(name, _)| name.as_str()).collect();
-    output::note(format_args!("\nCharts in {}: {}", folder.display(), names.join(" ")));
+    let note = format!("Charts in {}: {}", folder.display(), names.join(" "));
+    output::note(format_args!("\n{}", wrapped(&note, COLUMNS).join("\n")));
     Ok(())
 }
 

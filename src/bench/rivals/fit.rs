@@ -27,24 +27,6 @@ pub(super) fn nodes(setup: &Setup) -> Result<(), String> {
     }
 }
 
-/// Checks like [`nodes`], and that all weights are equal, for algorithms without weights.
-pub(super) fn unweighted(setup: &Setup) -> Result<(), String> {
-    nodes(setup)?;
-    let first = setup.nodes[0].weight;
-    if setup.nodes.iter().any(|node| node.weight != first) {
-        return Err("it does not support weights".into());
-    }
-    Ok(())
-}
-
-/// Checks like [`unweighted`] and returns the number of nodes, for algorithms that know only this
-/// number.
-#[allow(clippy::cast_possible_truncation, reason = "no more than an index can name")]
-pub(super) fn numbered(setup: &Setup) -> Result<u16, String> {
-    unweighted(setup)?;
-    Ok(setup.nodes.len() as u16)
-}
-
 /// The most virtual nodes of a rival. At eight bytes each, they take 512 MiB.
 const POINTS_MAX: u64 = 1 << 26;
 

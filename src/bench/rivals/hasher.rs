@@ -2,8 +2,8 @@
 //! one call, as in ringcached's own ring. The streaming hasher of the xxh3 crate would first fill a
 //! buffer of half a kilobyte.
 
+use crate::placement::key_hash;
 use std::hash::{BuildHasher, Hash, Hasher};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Builds hashers that start from a seed.
 #[derive(Clone, Copy)]
@@ -22,8 +22,9 @@ impl BuildHasher for Seeded {
 pub(super) struct Xxh3(u64);
 
 impl Hasher for Xxh3 {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
+        self.0 = key_hash(self.0, bytes);
     }
 
     fn finish(&self) -> u64 {

@@ -1,42 +1,88 @@
 //! Jump consistent hash: J. Lamping and E. Veach, "A Fast, Minimal Memory, Consistent Hash
 //! Algorithm", 2014. It needs no table and is perfectly even, but it knows nodes only by number, so
 //! only the last one can leave without moving other keys.
+//!
+//! The paper has neither weights nor copies. Here a node has a bucket for each unit of weight, and
+//! further copies jump again with another seed until they reach a node that fits.
 
 use super::fit;
-use super::hasher::{RivalKey, Seeded, Xxh3};
+use super::hasher::{RivalKey, Seeded};
+use super::walk::NodeZones;
 use crate::placement::{Algorithm, Family, Placement, Setup};
 use jumphash::CustomJumpHasher;
+use ringcached_ring::NodeId;
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
+use std::iter;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
     name: "jump",
     origin: "jumphash 0.1.9",
     hash: "xxh3",
     family: Family::Numbered,
-    weighted: false,
-    replicated: false,
+    replicated: true,
     parameters: &[],
-    build: |setup| Ok(Box::new(Jump::new(setup)?)),
+    build: |setup| Ok(Box::new(Jump::new(setup, Vec::new())?)),
 };
 
+/// Enough to reach a zone that has a thousandth of the weight, for all but 2% of the keys.
+const ATTEMPTS_MAX: u64 = 4096;
+
 struct Jump {
-    hasher: CustomJumpHasher<Xxh3>,
-    nodes: u16,
+    seed: u64,
+    /// The node of each bucket.
+    buckets: Vec<u16>,
+    ids: Vec<NodeId>,
+    zones: NodeZones,
 }
 
 impl Jump {
-    fn new(setup: &Setup) -> Result<Self, String> {
-        let hasher = CustomJumpHasher::new(Seeded(setup.layout.seed).build_hasher());
-        Ok(Self { hasher, nodes: fit::numbered(setup)? })
+    /// Renumbers as few of the earlier `buckets` as possible: new ones go to the end, and the last
+    /// ones fill the gaps.
+    fn new(setup: &Setup, mut buckets: Vec<NodeId>) -> Result<Self, String> {
+        fit::points(setup, 1)?;
+        let mut missing: BTreeMap<_, _> =
+            setup.nodes.iter().map(|node| (node.id, node.weight)).collect();
+        for bucket in (0..buckets.len()).rev() {
+            match missing.get_mut(&buckets[bucket]) {
+                Some(count) if *count > 0 => *count -= 1,
+                _ => {
+                    buckets.swap_remove(bucket);
+                }
+            }
+        }
+        let ids: Vec<NodeId> = setup.nodes.iter().map(|node| node.id).collect();
+        buckets.extend(ids.iter().flat_map(|id| iter::repeat_n(*id, missing[id] as usize)));
+        let indexes: BTreeMap<NodeId, u16> = ids.iter().copied().zip(0..).collect();
+        let buckets = buckets.iter().map(|id| indexes[id]).collect();
+        Ok(Self { seed: setup.layout.seed, buckets, ids, zones: NodeZones::new(&setup.nodes) })
+    }
+
+    #[inline]
+    fn candidate(&self, key: &[u8], attempt: u64) -> u16 {
+        let seed = self.seed ^ attempt.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let hasher = CustomJumpHasher::new(Seeded(seed).build_hasher());
+        self.buckets[hasher.slot(&RivalKey(key), self.buckets.len() as u32) as usize]
     }
 }
 
 impl Placement for Jump {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
-        self.hasher.slot(&RivalKey(key), self.nodes.into()) as u16
+        self.candidate(key, 0)
+    }
+
+    #[inline]
+    fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
+        self.zones.owners((0..ATTEMPTS_MAX).map(|attempt| self.candidate(key, attempt)), owners)
+    }
+
+    fn updated(&self, setup: &Setup) -> Option<Box<dyn Placement>> {
+        let buckets = self.buckets.iter().map(|&node| self.ids[usize::from(node)]).collect();
+        Some(Box::new(Self::new(setup, buckets).ok()?))
     }
 
     fn bytes(&self) -> Option<usize> {
-        Some(0)
+        Some(size_of_val(&*self.buckets))
     }
 }

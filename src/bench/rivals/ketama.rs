@@ -6,17 +6,16 @@
 
 use super::fit;
 use super::walk::NodeZones;
-use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
+use crate::placement::{Algorithm, Family, Placement, Setup, key_hash};
+use crate::tuning::Parameter;
 use md5::{Digest, Md5};
 use ringcached_ring::Node;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
     name: "ketama",
     origin: "libketama, 2007",
     hash: "MD5",
     family: Family::VnodeRing,
-    weighted: true,
     replicated: true,
     parameters: &[],
     build: |setup| Ok(Box::new(standard(setup)?)),
@@ -44,7 +43,7 @@ fn standard(setup: &Setup) -> Result<impl Placement + use<>, String> {
 fn tuned(setup: &Setup) -> Result<impl Placement + use<>, String> {
     let layout = setup.layout;
     fit::points(setup, layout.vnodes)?;
-    let hash = move |bytes: &[u8]| xxh3_64_with_seed(bytes, layout.seed) as u32;
+    let hash = move |bytes: &[u8]| key_hash(layout.seed, bytes) as u32;
     let points = |node: &Node| {
         let name = |number| u128::from(node.id.0) << 32 | u128::from(number);
         (0..layout.vnodes * node.weight).map(|number| hash(&name(number).to_le_bytes())).collect()
@@ -90,6 +89,7 @@ impl<H: Fn(&[u8]) -> u32> Continuum<H> {
     }
 
     /// The index of the first point at or after the key. It is past the end if there is none.
+    #[inline]
     fn next_point(&self, key: &[u8]) -> usize {
         let hash = (self.hash)(key);
         self.positions.partition_point(|&position| position < hash)
@@ -97,10 +97,12 @@ impl<H: Fn(&[u8]) -> u32> Continuum<H> {
 }
 
 impl<H: Fn(&[u8]) -> u32> Placement for Continuum<H> {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
         *self.nodes.get(self.next_point(key)).unwrap_or(&self.nodes[0])
     }
 
+    #[inline]
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
         let (before, after) = self.nodes.split_at(self.next_point(key));
         self.zones.owners(after.iter().chain(before).copied(), owners)

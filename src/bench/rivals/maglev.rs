@@ -2,10 +2,16 @@
 //! Balancer", 2016, section 3.4. The nodes take turns to claim the entries of a table, each in its
 //! own order of preference. The table is almost perfectly even, but a change also moves keys
 //! between nodes that stay.
+//!
+//! The paper has no copies. Here they go to the nodes of the next entries in a shuffled order,
+//! because neighbours are not independent and would spread them unevenly. They are stored in the
+//! table, so that a lookup is a single load, as it is in our ring.
 
 use super::fit;
-use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
-use ringcached_ring::Node;
+use super::walk::NodeZones;
+use crate::placement::{Algorithm, Family, Placement, Setup, key_hash};
+use crate::tuning::Parameter;
+use ringcached_ring::{COPIES_MAX, Node};
 use xxhash_rust::xxh3::{xxh3_64_with_seed, xxh3_128_with_seed};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -13,18 +19,28 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     origin: "Eisenbud et al., 2016",
     hash: "xxh3",
     family: Family::Table,
-    weighted: true,
-    replicated: false,
+    replicated: true,
     parameters: &[Parameter::Slots],
-    build: |setup| Ok(Box::new(Maglev::new(setup)?)),
+    build: |setup| {
+        Ok(match setup.copies() {
+            1 => Box::new(Maglev::<1>::new(setup)?),
+            2 => Box::new(Maglev::<2>::new(setup)?),
+            3 => Box::new(Maglev::<3>::new(setup)?),
+            _ => Box::new(Maglev::<{ COPIES_MAX as usize }>::new(setup)?),
+        })
+    },
 };
 
-struct Maglev {
+/// The most entries to search for copies. A zone that is too light to have an entry would otherwise
+/// make the build quadratic.
+const WALK_MAX: usize = 4096;
+
+struct Maglev<const COPIES: usize> {
     seed: u64,
-    table: Vec<u16>,
+    table: Vec<[u16; COPIES]>,
 }
 
-impl Maglev {
+impl<const COPIES: usize> Maglev<COPIES> {
     /// The table is as large as our ring's. For 2^16 slots that gives 65,537 entries, which is also
     /// the paper's default.
     fn new(setup: &Setup) -> Result<Self, String> {
@@ -40,15 +56,40 @@ impl Maglev {
             let skip = (hash >> 64) as usize % (size - 1) + 1;
             Claimant { index, weight: node.weight, next, skip }
         };
-        Ok(Self { seed, table: fill(size, nodes.into_iter().map(claimant).collect()) })
+        let primaries = fill(size, nodes.into_iter().map(claimant).collect());
+        let mut table: Vec<_> = primaries.iter().map(|&primary| [primary; COPIES]).collect();
+        if COPIES > 1 {
+            let zones = NodeZones::new(&setup.nodes);
+            let mut order: Vec<u32> = (0..size as u32).collect();
+            order.sort_by_cached_key(|entry| xxh3_64_with_seed(&entry.to_le_bytes(), seed));
+            for (place, &entry) in order.iter().enumerate() {
+                let (before, after) = order.split_at(place);
+                let walk = after.iter().chain(before).map(|&next| primaries[next as usize]);
+                zones.owners(walk.take(WALK_MAX), &mut table[entry as usize]);
+            }
+        }
+        Ok(Self { seed, table })
+    }
+
+    /// Scales the hash to the table with a multiplication, which is faster than a remainder.
+    #[inline]
+    fn look_up(&self, key: &[u8]) -> [u16; COPIES] {
+        let hash = key_hash(self.seed, key);
+        self.table[((u128::from(hash) * self.table.len() as u128) >> 64) as usize]
     }
 }
 
-impl Placement for Maglev {
-    /// Scales the hash to the table with a multiplication, which is faster than a remainder.
+impl<const COPIES: usize> Placement for Maglev<COPIES> {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
-        let hash = xxh3_64_with_seed(key, self.seed);
-        self.table[((u128::from(hash) * self.table.len() as u128) >> 64) as usize]
+        self.look_up(key)[0]
+    }
+
+    #[inline]
+    fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
+        let found = owners.len().min(COPIES);
+        owners[..found].copy_from_slice(&self.look_up(key)[..found]);
+        found
     }
 
     fn bytes(&self) -> Option<usize> {

@@ -4,10 +4,11 @@
 //! visits every node.
 //!
 //! The key is hashed only once, and a score costs one multiplication. Unequal weights add a
-//! logarithm (C. Schindelhauer and G. Schomaker, "Weighted Distributed Hash Tables", 2005).
+//! logarithm (C. Schindelhauer and G. Schomaker, "Weighted Distributed Hash Tables", 2005), but only for
+//! the best nodes of each weight. Copies go to the best nodes of different zones.
 
 use super::fit;
-use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::placement::{Algorithm, Family, Placement, Setup, key_hash};
 use ringcached_ring::{COPIES_MAX, Node};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -16,96 +17,146 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     origin: "Thaler and Ravishankar, 1998",
     hash: "xxh3",
     family: Family::Rendezvous,
-    weighted: true,
     replicated: true,
     parameters: &[],
-    build,
+    build: |setup| Ok(Box::new(Rendezvous::new(setup)?)),
 };
 
-fn build(setup: &Setup) -> Result<Box<dyn Placement>, String> {
-    fit::nodes(setup)?;
-    let seed = setup.layout.seed;
-    let hash = |node: &Node| xxh3_64_with_seed(&node.id.0.to_le_bytes(), seed);
-    if fit::unweighted(setup).is_ok() {
-        return Ok(Box::new(Rendezvous { seed, nodes: setup.nodes.iter().map(hash).collect() }));
-    }
-    let nodes = setup.nodes.iter().map(|node| (hash(node), f64::from(node.weight))).collect();
-    Ok(Box::new(Rendezvous { seed, nodes }))
-}
+/// A bid is a score with an index in these bits, so that keeping the best ones takes no branch to
+/// mispredict. Zero is no bid.
+const INDEX: u64 = 0xffff;
 
-struct Rendezvous<N> {
+struct Rendezvous {
     seed: u64,
-    nodes: Vec<N>,
+    zones: Vec<Vec<WeightClass>>,
+    nodes: usize,
+    is_weighted: bool,
 }
 
-/// A node that can bid for a key.
-trait Bidder {
-    fn score(&self, key_hash: u64) -> u64;
-}
-
-/// The hash of a node's ID.
-impl Bidder for u64 {
-    #[inline]
-    fn score(&self, key_hash: u64) -> u64 {
-        let product = u128::from(self ^ key_hash) * 0x9e37_79b9_7f4a_7c15;
-        (product >> 64) as u64 ^ product as u64
+impl Rendezvous {
+    fn new(setup: &Setup) -> Result<Self, String> {
+        fit::nodes(setup)?;
+        let seed = setup.layout.seed;
+        let mut nodes: Vec<(&Node, u16)> = setup.nodes.iter().zip(0..).collect();
+        nodes.sort_unstable_by_key(|(node, _)| (node.zone, node.weight, node.id));
+        let zones = nodes.chunk_by(|one, next| one.0.zone == next.0.zone).map(|zone| {
+            let classes = zone.chunk_by(|one, next| one.0.weight == next.0.weight);
+            classes.map(|nodes| WeightClass::new(nodes, seed)).collect()
+        });
+        let is_weighted = setup.nodes.iter().any(|node| node.weight != setup.nodes[0].weight);
+        Ok(Self { seed, zones: zones.collect(), nodes: nodes.len(), is_weighted })
     }
-}
 
-/// The hash of a node's ID, and its weight.
-impl Bidder for (u64, f64) {
-    /// The bits of positive floating-point numbers sort like the numbers.
+    /// The best node of each zone by score, then the second best of each, down to `PER_ZONE`.
     #[inline]
-    fn score(&self, key_hash: u64) -> u64 {
-        let fraction = ((self.0.score(key_hash) >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
-        (-self.1 / fraction.ln()).to_bits()
-    }
-}
-
-impl<N: Bidder> Rendezvous<N> {
-    /// The indexes of the `K` nodes with the highest scores, best first. The index replaces the
-    /// lowest bits of a score, so that keeping the best ones takes no branch to mispredict.
-    fn best<const K: usize>(&self, key: &[u8]) -> [u16; K] {
-        let hash = xxh3_64_with_seed(key, self.seed);
-        let mut best = [0; K];
-        for (index, node) in self.nodes.iter().enumerate() {
-            let mut bid = node.score(hash) & !0xffff | index as u64;
-            for kept in &mut best {
-                let lower = bid.min(*kept);
-                *kept = bid.max(*kept);
-                bid = lower;
+    fn best<const PER_ZONE: usize>(&self, hash: u64) -> [u16; COPIES_MAX as usize] {
+        let mut best = [0; COPIES_MAX as usize];
+        for zone in &self.zones {
+            let mut in_zone = [0; PER_ZONE];
+            for class in zone {
+                for bid in class.best::<PER_ZONE>(hash).into_iter().take(class.hashes.len()) {
+                    let score = if self.is_weighted { class.weigh(bid) } else { bid };
+                    keep(&mut in_zone, (score >> 2) & !INDEX | u64::from(class.node(bid)));
+                }
+            }
+            // The top two bits make the rank within the zone count for more than any score.
+            for (rank, bid) in (0_u64..).zip(in_zone).filter(|&(_, bid)| bid != 0) {
+                keep(&mut best, (3 - rank) << 62 | bid);
             }
         }
         best.map(|bid| bid as u16)
     }
 }
 
-impl<N: Bidder> Placement for Rendezvous<N> {
-    /// The compiler would turn `best::<1>` into SSE2 code, which takes almost twice as long.
+impl Placement for Rendezvous {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
-        let hash = xxh3_64_with_seed(key, self.seed);
-        let mut best = (0, 0);
-        for (index, node) in self.nodes.iter().enumerate() {
-            let score = node.score(hash);
-            if score > best.0 {
-                best = (score, index);
-            }
+        let hash = key_hash(self.seed, key);
+        if let [zone] = &*self.zones
+            && let [class] = &**zone
+        {
+            return class.node(class.best::<1>(hash)[0]);
         }
-        best.1 as u16
+        self.best::<1>(hash)[0]
     }
 
+    #[inline]
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
-        let found = owners.len().min(self.nodes.len());
-        let owners = &mut owners[..found];
-        match found {
-            1 => owners[0] = self.primary(key),
-            2 => owners.copy_from_slice(&self.best::<2>(key)),
-            _ => owners.copy_from_slice(&self.best::<{ COPIES_MAX as usize }>(key)[..found]),
-        }
+        let hash = key_hash(self.seed, key);
+        let found = owners.len().min(self.nodes);
+        let best = match found.saturating_sub(self.zones.len()) {
+            0 => self.best::<1>(hash),
+            1 => self.best::<2>(hash),
+            2 => self.best::<3>(hash),
+            _ => self.best::<{ COPIES_MAX as usize }>(hash),
+        };
+        owners.copy_from_slice(&best[..owners.len()]);
         found
     }
 
     fn bytes(&self) -> Option<usize> {
-        Some(size_of_val(&*self.nodes))
+        Some(self.nodes * (size_of::<u64>() + size_of::<u16>()))
+    }
+}
+
+/// The nodes of one zone that have the same weight.
+struct WeightClass {
+    weight: f64,
+    hashes: Vec<u64>,
+    nodes: Vec<u16>,
+}
+
+impl WeightClass {
+    fn new(nodes: &[(&Node, u16)], seed: u64) -> Self {
+        let weight = nodes[0].0.weight.into();
+        let hash = |node: &Node| xxh3_64_with_seed(&node.id.0.to_le_bytes(), seed);
+        let (hashes, nodes) = nodes.iter().map(|&(node, index)| (hash(node), index)).unzip();
+        Self { weight, hashes, nodes }
+    }
+
+    /// The `K` highest bids, best first, with indexes into this class.
+    #[inline]
+    fn best<const K: usize>(&self, hash: u64) -> [u64; K] {
+        let scores = self.hashes.iter().map(|node| {
+            let product = u128::from(node ^ hash) * 0x9e37_79b9_7f4a_7c15;
+            (product >> 64) as u64 ^ product as u64
+        });
+        // The compiler would turn the general loop into SSE2 code, which takes almost twice as long.
+        if K == 1 {
+            let mut best = (0, 0);
+            for (index, score) in scores.enumerate() {
+                if score > best.0 {
+                    best = (score, index);
+                }
+            }
+            return [best.0 & !INDEX | best.1 as u64; K];
+        }
+        let mut best = [0; K];
+        for (index, score) in scores.enumerate() {
+            keep(&mut best, score & !INDEX | index as u64);
+        }
+        best
+    }
+
+    #[inline]
+    fn node(&self, bid: u64) -> u16 {
+        self.nodes[(bid & INDEX) as usize]
+    }
+
+    /// The bits of positive floating-point numbers sort like the numbers.
+    #[inline]
+    fn weigh(&self, bid: u64) -> u64 {
+        let fraction = ((bid >> 16) as f64 + 0.5) / (1_u64 << 48) as f64;
+        (-self.weight / fraction.ln()).to_bits()
+    }
+}
+
+/// Inserts a bid into a descending list, and drops the lowest.
+#[inline]
+fn keep<const K: usize>(best: &mut [u64; K], mut bid: u64) {
+    for kept in best {
+        let lower = bid.min(*kept);
+        *kept = bid.max(*kept);
+        bid = lower;
     }
 }

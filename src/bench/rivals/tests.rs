@@ -1,6 +1,6 @@
 //! Properties that every compared algorithm must have.
 
-use super::{all, jump, ketama, maglev, rendezvous};
+use super::{all, jump, maglev, rendezvous};
 use crate::keys::Keys;
 use crate::placement::{Algorithm, Family, Placement, Setup};
 use ringcached_ring::analysis::Balance;
@@ -12,7 +12,7 @@ fn setup(nodes: usize) -> Setup {
     let node = |i| Node::new(NodeId::from_name(&format!("node-{i}")));
     Setup {
         nodes: (0..nodes).map(node).collect(),
-        layout: Layout { vnodes: 64, seed: 7, ..Layout::default() },
+        layout: Layout { vnodes: 64, seed: 7, copies: 4, ..Layout::default() },
     }
 }
 
@@ -127,12 +127,19 @@ fn owners_never_outnumber_nodes() {
 }
 
 #[test]
-fn sum_is_that_of_primaries() {
-    let keys = keys(2_000);
-    for algorithm in all() {
+fn the_timed_loop_finds_every_owner() {
+    let keys = keys(200);
+    for algorithm in crate::algorithms() {
         let placement = build(algorithm, &setup(10));
-        let sum: u64 = keys.iter().map(|key| u64::from(placement.primary(key))).sum();
-        assert_eq!(placement.look_up_all(&keys), sum, "{}", algorithm.name);
+        for copies in 1..=4 {
+            let owners = keys.iter().flat_map(|key| {
+                let mut owners = vec![0; copies];
+                placement.owners(key, &mut owners);
+                owners
+            });
+            let sum: u64 = owners.map(u64::from).sum();
+            assert_eq!(placement.look_up_all_owners(&keys, copies), sum, "{}", algorithm.name);
+        }
     }
 }
 
@@ -189,16 +196,11 @@ fn another_seed_places_otherwise() {
 }
 
 #[test]
-fn weights_are_kept_or_refused() {
+fn load_follows_weight() {
     let mut setup = setup(4);
     let keys = keys(50_000);
     setup.nodes[2].weight = 3;
     for algorithm in all() {
-        if !algorithm.weighted {
-            let refusal = (algorithm.build)(&setup).err().unwrap_or_default();
-            assert!(refusal.contains("does not support weights"), "{}: {refusal}", algorithm.name);
-            continue;
-        }
         // Three sixths of the keys, which is twice the mean.
         let load = loads(algorithm, &setup, &keys)[2];
         assert!((1.6..2.4).contains(&load), "{}: {load}", algorithm.name);
@@ -238,18 +240,29 @@ fn too_many_points_are_refused() {
 }
 
 #[test]
-fn ketama_spreads_copies_over_zones() {
-    let mut setup = setup(10);
-    for (node, zone) in setup.nodes.iter_mut().zip([0, 1, 2].into_iter().cycle()) {
-        node.zone = ZoneId(zone);
-    }
-    let ring = build(&ketama::TUNED, &setup);
-    for key in keys(2_000).iter() {
-        let mut owners = [0; 4];
-        assert_eq!(ring.owners(key, &mut owners), 4);
-        let [first, second, third, _] = owners.map(|node| setup.nodes[usize::from(node)].zone);
-        assert_eq!(HashSet::from([first, second, third]).len(), 3);
-        assert_eq!(HashSet::from(owners).len(), 4);
+fn all_algorithms_spread_copies_over_zones_alike() {
+    for (zones, expected) in [(2, vec![2, 2]), (3, vec![1, 1, 2]), (5, vec![0, 1, 1, 1, 1])] {
+        let Setup { mut nodes, layout } = setup(10);
+        for (node, number) in nodes.iter_mut().zip(0..) {
+            node.zone = ZoneId(number % zones);
+            node.weight = 1 + number as u32 / 5;
+        }
+        let setup = Setup::new(nodes, layout);
+        for algorithm in crate::algorithms().filter(|algorithm| algorithm.replicated) {
+            let placement = build(algorithm, &setup);
+            for key in keys(500).iter() {
+                let mut owners = [0; 4];
+                assert_eq!(placement.owners(key, &mut owners), 4, "{}", algorithm.name);
+                assert_eq!(owners[0], placement.primary(key), "{}", algorithm.name);
+                assert_eq!(HashSet::from(owners).len(), 4, "{}", algorithm.name);
+                let mut held = vec![0; expected.len()];
+                for owner in owners {
+                    held[setup.nodes[usize::from(owner)].zone.0 as usize] += 1;
+                }
+                held.sort_unstable();
+                assert_eq!(held, expected, "{}", algorithm.name);
+            }
+        }
     }
 }
 
@@ -257,7 +270,7 @@ fn ketama_spreads_copies_over_zones() {
 #[test]
 fn jump_rendezvous_and_maglev_are_as_even_as_chance_allows() {
     let keys = keys(200_000);
-    let noise = keys.repetition().noise(0.01);
+    let noise = (99.0 / keys.len() as f64).sqrt();
     for algorithm in [jump::ALGORITHM, rendezvous::ALGORITHM, maglev::ALGORITHM] {
         let stddev = Balance::of(loads(&algorithm, &setup(100), &keys).into_iter()).stddev;
         assert!(stddev < 1.25 * noise, "{}: {stddev}, by chance {noise}", algorithm.name);

@@ -1,63 +1,54 @@
-//! Collects several owners of a key by walking along a ring. Owners are distinct nodes, in distinct
-//! zones as long as enough zones are left.
+//! Picks the owners of a key from a sequence of candidates, by the rule that our ring follows too:
+//! owners are distinct nodes, and no zone gets another copy while one with a free node has fewer.
 
-use ringcached_ring::{Node, ZoneId};
-use std::collections::HashSet;
+use ringcached_ring::{COPIES_MAX, Node, ZoneId};
+use std::array;
+use std::collections::BTreeMap;
 
-/// The zone of each node, and the number of distinct zones.
+/// The zone of each node.
 pub(super) struct NodeZones {
     of_node: Vec<ZoneId>,
-    distinct: usize,
+    /// How many copies fit if each zone holds at most one, at most two, and so on.
+    capacities: [usize; COPIES_MAX as usize],
 }
 
 impl NodeZones {
     pub(super) fn new(nodes: &[Node]) -> Self {
-        let of_node: Vec<_> = nodes.iter().map(|node| node.zone).collect();
-        let distinct = of_node.iter().collect::<HashSet<_>>().len();
-        Self { of_node, distinct }
+        let mut sizes: BTreeMap<ZoneId, usize> = BTreeMap::new();
+        for node in nodes {
+            *sizes.entry(node.zone).or_default() += 1;
+        }
+        Self {
+            of_node: nodes.iter().map(|node| node.zone).collect(),
+            capacities: array::from_fn(|round| {
+                sizes.values().map(|&size| size.min(round + 1)).sum()
+            }),
+        }
     }
 
-    fn of(&self, node: u16) -> ZoneId {
-        self.of_node[usize::from(node)]
-    }
-
-    /// Writes the owners found by `walk`, one pass over the ring, and returns their number. One
-    /// node of every zone comes first, then any other nodes.
+    /// Writes the first candidates of `walk` that fit, and returns their number. It stops at the last
+    /// owner, because a candidate can be costly. If the walk ends early, any node that fits will do.
+    #[inline]
     pub(super) fn owners(
         &self,
-        walk: impl Iterator<Item = u16> + Clone,
+        mut walk: impl Iterator<Item = u16> + Clone,
         owners: &mut [u16],
     ) -> usize {
-        let wanted = owners.len().min(self.of_node.len());
-        let spread = wanted.min(self.distinct);
-        let in_new_zone =
-            |node, chosen: &[u16]| chosen.iter().all(|&other| self.of(other) != self.of(node));
-        let found = collect(walk.clone(), &mut owners[..spread], 0, in_new_zone);
-        distinct(walk, &mut owners[..wanted], found)
-    }
-}
-
-/// Adds distinct nodes after the first `found` owners until `owners` is full or the walk ends, and
-/// returns the number of owners.
-pub(super) fn distinct(walk: impl Iterator<Item = u16>, owners: &mut [u16], found: usize) -> usize {
-    collect(walk, owners, found, |node, chosen| !chosen.contains(&node))
-}
-
-fn collect(
-    walk: impl Iterator<Item = u16>,
-    owners: &mut [u16],
-    mut found: usize,
-    fits: impl Fn(u16, &[u16]) -> bool,
-) -> usize {
-    for node in walk {
-        // Checked before the next node: a full list ends the walk.
-        if found == owners.len() {
-            break;
+        let zone = |node: u16| self.of_node[usize::from(node)];
+        owners[0] = walk.next().expect("every key has a primary");
+        let mut found = 1;
+        for (round, &capacity) in self.capacities.iter().enumerate().take(owners.len()) {
+            let mut candidates = walk.clone().chain(0..self.of_node.len() as u16);
+            while found < capacity.min(owners.len()) {
+                let node = candidates.next().expect("a node fits until the capacity is reached");
+                let chosen = &owners[..found];
+                let in_zone = chosen.iter().filter(|&&owner| zone(owner) == zone(node)).count();
+                if in_zone == 0 || (in_zone <= round && !chosen.contains(&node)) {
+                    owners[found] = node;
+                    found += 1;
+                }
+            }
         }
-        if fits(node, &owners[..found]) {
-            owners[found] = node;
-            found += 1;
-        }
+        found
     }
-    found
 }

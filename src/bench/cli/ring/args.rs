@@ -1,16 +1,18 @@
 //! The options of `ring`, and their conversion to the cases to measure.
 
-use crate::case::Case;
+use crate::case::{Case, ClusterKind};
 use crate::comparison::Conditions;
 use crate::key_file::{self, KeyFileError, KeyFileLimits};
+use crate::noise::Repetition;
 use crate::scenario::Scenario;
-use crate::{Algorithm, Distribution, Keys, Parameter, algorithms};
-use ringcached_ring::{Bound, COPIES_MAX, Layout, NODES_MAX, WEIGHT_MAX, ZoneId};
+use crate::tuning::TuningArgs;
+use crate::{Algorithm, Distribution, Keys, algorithms};
+use ringcached_ring::{COPIES_MAX, Layout, NODES_MAX, WEIGHT_MAX, ZoneId};
 use ringcached_terminal::CliError;
 use ringcached_terminal::check::Check;
 use ringcached_terminal::numbers::{counted, thousands};
 use ringcached_terminal::output::{Format, escape_invisible};
-use ringcached_terminal::units::{self, within};
+use ringcached_terminal::units::within;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -20,20 +22,26 @@ use std::path::{Path, PathBuf};
 /// This many generated keys take 2 GB of memory.
 const KEYS_MAX: usize = 100_000_000;
 
+/// The cluster sizes, unless the user names some.
+const SIZES: [usize; 4] = [3, 10, 30, 100];
+
 /// The folder for the charts, unless the user names one.
 const CHART_FOLDER: &str = "ring-charts";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
+By default, two kinds of cluster are compared: one copy on equal nodes, and two
+copies in three zones with weights 1,2. With --copies, --zones or --weights, only
+your own is, and what you leave out is as on a server: 2 copies, 1 zone, weight 1.
+
 Examples:
   ringcached-bench ring                              Compare the algorithms and draw charts
   ringcached-bench ring --keys-file keys.txt         Use your own keys
   ringcached-bench ring --nodes 12 --weights 1,1,2   Model your own cluster
   ringcached-bench ring --check 'join_moved<=1.1x'   Fail if an algorithm moves too many keys")]
 pub(crate) struct RingBenchArgs {
-    /// Cluster sizes, as numbers or as ranges such as 3..8
+    /// Cluster sizes, as numbers or as ranges such as 3..8 [default: 3,10,30,100]
     #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = sizes)]
-    #[arg(default_value = "10,100")]
     nodes: Vec<RangeInclusive<usize>>,
     /// Algorithms to compare: ringcached, ketama, ketama-tuned, jump, rendezvous, maglev [default: all]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = algorithm)]
@@ -59,17 +67,17 @@ pub(crate) struct RingBenchArgs {
     pub(super) output: Format,
 
     /// Number of copies of each key
-    #[arg(long, value_name = "N", default_value_t = Layout::default().copies)]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(COPIES_MAX)))]
     #[arg(help_heading = "Cluster")]
-    copies: u8,
+    copies: Option<u8>,
     /// Weights, assigned to the nodes in turn
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1")]
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(WEIGHT_MAX)))]
     #[arg(help_heading = "Cluster")]
     weights: Vec<u32>,
     /// Number of zones, or a list of zone numbers to assign to the nodes in turn
-    #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1")]
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
     #[arg(help_heading = "Cluster")]
     zones: Vec<u64>,
     /// Changes to the cluster whose effect is measured
@@ -77,23 +85,17 @@ pub(crate) struct RingBenchArgs {
     #[arg(help_heading = "Cluster")]
     scenario: Vec<Scenario>,
 
-    /// Virtual nodes per unit of weight, for ringcached and ketama-tuned
-    #[arg(long, value_name = "N,...", value_delimiter = ',')]
-    #[arg(default_values_t = [Layout::default().vnodes], help_heading = "Tuning")]
-    vnodes: Vec<u32>,
-    /// Table size, for ringcached and maglev: a power of two such as 2^18
-    #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = units::slot_bits)]
-    #[arg(default_value = "2^16", help_heading = "Tuning")]
-    slots: Vec<u8>,
-    /// How far ringcached may fill a node above its fair share, or `none`
-    #[arg(long, value_name = "PERCENT,...", value_delimiter = ',', value_parser = units::bound)]
-    #[arg(default_values_t = [Layout::default().bound], help_heading = "Tuning")]
-    bound: Vec<Bound>,
+    #[command(flatten)]
+    tuning: TuningArgs,
 
     /// Number of random clusters to average over
     #[arg(long, value_name = "N", default_value_t = 3, help_heading = "Measurement")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1000))]
     repeat: u64,
+    /// Number of joins, leaves and so on to try on each cluster
+    #[arg(long, value_name = "N", default_value_t = 4, help_heading = "Measurement")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
+    changes: u16,
     /// Number of timing rounds; 0 skips the timing
     #[arg(long, value_name = "N", default_value_t = 9, help_heading = "Measurement")]
     #[arg(value_parser = clap::value_parser!(u16).range(0..=1000))]
@@ -107,42 +109,50 @@ pub(crate) struct RingBenchArgs {
 }
 
 impl RingBenchArgs {
-    /// All requested combinations, from the smallest cluster to the largest.
+    /// All requested combinations: for each kind of cluster, from the smallest to the largest.
     pub(super) fn cases(&self) -> Result<Vec<Case>, CliError> {
-        let zones = self.zones()?;
-        let sizes: BTreeSet<usize> = self.nodes.iter().cloned().flatten().collect();
+        let mut sizes: BTreeSet<usize> = self.nodes.iter().cloned().flatten().collect();
+        if sizes.is_empty() {
+            sizes.extend(SIZES);
+        }
         let all: Vec<Algorithm> = algorithms().copied().collect();
         let mut cases = Vec::new();
-        for nodes in sizes {
-            for &algorithm in if self.algo.is_empty() { &all } else { &self.algo } {
-                for layout in self.layouts(&algorithm) {
-                    layout.check().map_err(CliError::usage)?;
-                    let weights = self.weights.clone();
-                    cases.push(Case { algorithm, nodes, weights, zones: zones.clone(), layout });
+        for kind in self.kinds()? {
+            for &nodes in &sizes {
+                for &algorithm in if self.algo.is_empty() { &all } else { &self.algo } {
+                    for layout in self.tuning.layouts(algorithm.parameters, self.seed) {
+                        layout.check().map_err(CliError::usage)?;
+                        cases.push(Case { algorithm, nodes, kind: kind.clone(), layout });
+                    }
                 }
             }
         }
         Ok(cases)
     }
 
-    /// Every combination of the parameters that the algorithm uses.
-    fn layouts(&self, algorithm: &Algorithm) -> Vec<Layout> {
-        let count =
-            |parameter| if algorithm.parameters.contains(&parameter) { usize::MAX } else { 1 };
-        let mut layouts = Vec::new();
-        for &vnodes in self.vnodes.iter().take(count(Parameter::Vnodes)) {
-            for &bound in self.bound.iter().take(count(Parameter::Bound)) {
-                for &slot_bits in self.slots.iter().take(count(Parameter::Slots)) {
-                    let Self { seed, copies, .. } = *self;
-                    layouts.push(Layout { seed, slot_bits, vnodes, bound, copies });
-                }
-            }
+    /// The smallest cluster to print. The smaller default sizes are there for the curves.
+    pub(super) fn printed_nodes_min(&self) -> usize {
+        if self.nodes.is_empty() && self.output == Format::Table {
+            SIZES[SIZES.len() - 1]
+        } else {
+            1
         }
-        layouts
+    }
+
+    fn kinds(&self) -> Result<Vec<ClusterKind>, CliError> {
+        if self.copies.is_none() && self.zones.is_empty() && self.weights.is_empty() {
+            return Ok(vec![ClusterKind::plain(), ClusterKind::replicated()]);
+        }
+        Ok(vec![ClusterKind {
+            copies: self.copies.unwrap_or(Layout::default().copies),
+            zones: self.zones()?,
+            weights: if self.weights.is_empty() { vec![1] } else { self.weights.clone() },
+        }])
     }
 
     fn zones(&self) -> Result<Vec<ZoneId>, CliError> {
         match *self.zones {
+            [] => Ok(vec![ZoneId(0)]),
             [count] if (1..=NODES_MAX as u64).contains(&count) => {
                 Ok((0..count).map(ZoneId).collect())
             }
@@ -160,7 +170,14 @@ impl RingBenchArgs {
             None => Keys::draw(self.dist, self.keys, self.seed),
         };
         let scenarios = self.scenario.clone();
-        Ok(Conditions { keys, scenarios, clusters: self.repeat, rounds: self.rounds.into() })
+        Ok(Conditions {
+            repetition: Repetition::of(&keys),
+            keys,
+            scenarios,
+            clusters: self.repeat,
+            changes: self.changes.into(),
+            rounds: self.rounds.into(),
+        })
     }
 
     /// Describes the keys, as in "1,000 random keys".

@@ -1,6 +1,6 @@
 //! The charts of `ringcached-bench ring`. Each one can be understood without the table.
 
-use super::report::{HEADLINE_FIGURES, RingBenchReport};
+use super::report::{HEADLINE_FIGURES, RingBenchReport, is_measured};
 use crate::case::Row;
 use crate::cli::chart::{Axis, Chart, Ruler, Scale, Series};
 use crate::cli::svg::{Font, HEIGHT, MARGIN, MUTED, Slide, Stroke, WIDTH, wrapped};
@@ -9,46 +9,42 @@ use crate::own;
 use ringcached_terminal::numbers::counted;
 
 /// The height of an algorithm's row in the overview.
-const ROW_HEIGHT: f64 = 58.0;
+const ROW_HEIGHT: f64 = 52.0;
 
 /// More dots than this in a row hide each other.
 const NODE_DOTS_MAX: usize = 300;
 
-/// All charts for which the report has figures, with their file names.
-pub(super) fn all(report: &RingBenchReport) -> Vec<(String, String)> {
+/// All charts for which the report has figures, with file names that start with `prefix`.
+pub(super) fn all(report: &RingBenchReport, prefix: &str) -> Vec<(String, String)> {
     let growth = |figure, title, name, scale| {
         by_size(report, figure, title, Axis { format: figure.format(), name, scale })
     };
-    let moved = "Keys moved, as a multiple of those that had to";
+    let share = "Load, compared with a fair share";
+    let moved = "Copies moved, as a multiple of those that had to";
     let lookup = Axis::new("Nanoseconds, including the hash (log scale)", Scale::Logarithmic);
     let charts = [
         ("overview", Some(overview(report))),
         ("load", load(report)),
-        ("lookup", by_size(report, Figure::LookupNs, "Time to find a key's node", lookup)),
-        (
-            "balance",
-            growth(
-                Figure::FullestNode,
-                "The fullest node",
-                "Load above a fair share",
-                Scale::Linear,
-            ),
-        ),
+        ("lookup", by_size(report, Figure::LookupNs, "Time to find a key's owners", lookup)),
+        ("fullest", growth(Figure::FullestNode, "The fullest node", share, Scale::Linear)),
+        ("emptiest", growth(Figure::EmptiestNode, "The emptiest node", share, Scale::Linear)),
         ("join", growth(Figure::JoinMoved, "When a node joins", moved, Scale::Linear)),
         ("leave", growth(Figure::LeaveMoved, "When a node leaves", moved, Scale::Linear)),
     ];
-    charts.into_iter().filter_map(|(name, chart)| Some((format!("{name}.svg"), chart?))).collect()
+    charts
+        .into_iter()
+        .filter_map(|(name, chart)| Some((format!("{prefix}{name}.svg"), chart?)))
+        .collect()
 }
 
 /// The table of the largest cluster as bars, with notes on the algorithms below it.
 fn overview(report: &RingBenchReport) -> String {
     let rows = report.largest();
     let title = format!("Consistent hashing on {}", counted(rows[0].case.nodes, "node"));
-    let mut slide =
-        Slide::new(&title, &format!("{} Shorter bars are better.", report.conditions()));
-    let is_measured = |figure: &Figure| rows.iter().any(|row| row.figure(*figure).is_some());
+    let subtitle = format!("{}. {} Shorter is better.", report.kind(), report.conditions());
+    let mut slide = Slide::new(&title, &subtitle);
     let figures = HEADLINE_FIGURES.into_iter().filter(|&figure| figure != Figure::BuildMs);
-    let figures: Vec<Figure> = figures.filter(is_measured).collect();
+    let figures: Vec<Figure> = figures.filter(|&figure| is_measured(rows, figure)).collect();
     let first = slide.top() + 128.0;
     let left = draw_labels(&mut slide, report, first, ROW_HEIGHT);
     let width = (WIDTH - MARGIN - left) / figures.len() as f64;
@@ -56,9 +52,9 @@ fn overview(report: &RingBenchReport) -> String {
         let panel = BarPanel { left: left + column as f64 * width, width, first };
         panel.draw(&mut slide, rows, figure);
     }
-    let mut y = first + rows.len() as f64 * ROW_HEIGHT + 10.0;
+    let mut y = first + rows.len() as f64 * ROW_HEIGHT + 36.0;
     for note in report.algorithm_notes() {
-        y = slide.paragraph(y, Font::new(17.0).colour(MUTED), &note);
+        y = slide.paragraph(y, Font::new(17.0).colour(MUTED), note);
     }
     slide.finish(HEIGHT.max(y + 8.0))
 }
@@ -74,43 +70,59 @@ struct BarPanel {
 impl BarPanel {
     fn draw(&self, slide: &mut Slide, rows: &[Row], figure: Figure) {
         let Self { left, width, first } = *self;
-        let size = ((width - 12.0) / Font::new(1.0).bold().width(figure.heading())).min(20.0);
+        let size = ((width - 12.0) / Font::new(1.0).bold().width(figure.heading())).min(17.0);
         slide.text((left, first - 98.0), Font::new(size.floor()).bold(), figure.heading());
         let font = Font::new((width / 12.0).min(16.0)).colour(MUTED);
         for (number, line) in wrapped(caption(figure), 20).iter().enumerate() {
             slide.text((left, first - 72.0 + 20.0 * number as f64), font, line);
         }
-        // A perfectly even load has no bar.
-        let zero = if figure == Figure::FullestNode { 1.0 } else { 0.0 };
-        let values = rows.iter().filter_map(|row| row.figure(figure));
-        // Joins and leaves have the same unit, so they share a scale.
-        let is_movement = [Figure::JoinMoved, Figure::LeaveMoved].contains(&figure);
-        let scaled =
-            if is_movement { [Figure::JoinMoved, Figure::LeaveMoved] } else { [figure; 2] };
-        let scaled = rows.iter().flat_map(|row| scaled.map(|figure| row.figure(figure))).flatten();
-        let longest = scaled.fold(f64::MIN_POSITIVE, |most, value| most.max(value - zero));
-        let font = Font::new(19.0);
-        let texts = values.map(|value| font.bold().width(&figure.format()(value)));
-        let room = (width - 28.0 - texts.fold(0.0, f64::max)).max(20.0);
+        // Columns with the same unit share a scale.
+        let pairs =
+            [[Figure::FullestNode, Figure::EmptiestNode], [Figure::JoinMoved, Figure::LeaveMoved]];
+        let scaled = pairs.into_iter().find(|pair| pair.contains(&figure)).unwrap_or([figure; 2]);
+        let values = rows
+            .iter()
+            .flat_map(|row| scaled.map(|figure| Some((figure, row.figure(figure)?))))
+            .flatten();
+        let costs = values.clone().map(|(figure, value)| figure.cost(value));
+        let longest = costs.fold(f64::MIN_POSITIVE, f64::max);
+        let font = Font::new(16.0);
+        let texts = values.map(|(figure, value)| font.bold().width(&figure.format()(value)));
+        let room = (width - 20.0 - texts.fold(0.0, f64::max)).max(20.0);
+        if let Some(floor) = floor(&rows[0], figure) {
+            let y = first + rows.len() as f64 * ROW_HEIGHT - 14.0;
+            let text = format!("noise floor {}", figure.format()(floor));
+            slide.text((left, y), Font::new(15.0).colour(MUTED), &text);
+        }
         for (number, row) in rows.iter().enumerate() {
             let y = first + number as f64 * ROW_HEIGHT;
             let Some(value) = row.figure(figure) else {
                 slide.text((left, y), font.colour(MUTED), "n/a");
                 continue;
             };
-            let length = ((value - zero) / longest * room).max(1.5);
+            let length = (figure.cost(value) / longest * room).max(1.5);
             slide.bar((left, y), length, 30.0, colour(row));
             slide.text((left + length + 8.0, y), emphasised(font, row), &figure.format()(value));
         }
     }
 }
 
+/// The noise floor of a figure that has one.
+fn floor(row: &Row, figure: Figure) -> Option<f64> {
+    match figure {
+        Figure::FullestNode => Some(row.floor.fullest),
+        Figure::EmptiestNode => Some(row.floor.emptiest),
+        _ => None,
+    }
+}
+
 fn caption(figure: Figure) -> &'static str {
     match figure {
         Figure::FullestNode => "how far it is above its fair share",
+        Figure::EmptiestNode => "how far it is below its fair share",
         Figure::LookupNs => "time per key, including the hash",
         Figure::MemoryBytes => "size of the lookup structure",
-        _ => "keys, as a multiple of the minimum",
+        _ => "as a multiple of the minimum",
     }
 }
 
@@ -119,7 +131,8 @@ fn load(report: &RingBenchReport) -> Option<String> {
     let rows = report.largest();
     let nodes = rows[0].case.nodes;
     let subtitle = format!(
-        "{}, on one cluster of {}. Each dot is a node; closer to the line is better.",
+        "{}. {}, on one cluster of {}. Each dot is a node, and the band is the noise floor.",
+        report.kind(),
         report.keys(),
         counted(nodes, "node")
     );
@@ -130,7 +143,10 @@ fn load(report: &RingBenchReport) -> Option<String> {
     let left = draw_labels(&mut slide, report, top + step / 2.0, step) + 30.0;
     let right = WIDTH - MARGIN - 110.0;
     let loads = rows.iter().flat_map(|row| row.loads.iter().copied());
-    let ruler = Ruler::new(Scale::Linear, loads, [left, right])?;
+    let band = [rows[0].floor.emptiest, rows[0].floor.fullest];
+    let ruler = Ruler::new(Scale::Linear, loads.chain(band), [left, right])?;
+    let [low, high] = band.map(|load| ruler.position(load));
+    slide.shade(&[(low, top), (high, top), (high, bottom), (low, bottom)], MUTED);
     let format = Figure::FullestNode.format();
     let font = Font::new(19.0);
     for (value, x) in ruler.ticks() {
@@ -194,6 +210,11 @@ fn by_size(report: &RingBenchReport, figure: Figure, title: &str, y: Axis) -> Op
             None => series.push(Series { name, points: vec![point], band: Vec::new() }),
         }
     }
+    let point = |rows: &[Row]| Some((rows[0].case.nodes as f64, floor(&rows[0], figure)?));
+    if let Some(points) = report.sizes().map(point).collect::<Option<Vec<_>>>() {
+        let band = points.iter().map(|&(x, load)| (x, load.min(1.0), load.max(1.0))).collect();
+        series.push(Series { name: "noise floor".to_owned(), points, band });
+    }
     for Series { name, points, .. } in &mut series {
         *name = format!("{name}: {}", figure.format()(points.last()?.1));
     }
@@ -202,7 +223,8 @@ fn by_size(report: &RingBenchReport, figure: Figure, title: &str, y: Axis) -> Op
         Figure::LookupNs => format!("{}.", report.keys()),
         _ => report.conditions(),
     };
-    let subtitle = format!("{conditions} Lower is better.");
+    let better = if figure == Figure::EmptiestNode { "Higher" } else { "Lower" };
+    let subtitle = format!("{}. {conditions} {better} is better.", report.kind());
     let x = Axis::new("Nodes in the cluster (log scale)", Scale::Logarithmic);
     Chart { title: title.to_owned(), subtitle, x, y, series }.draw()
 }

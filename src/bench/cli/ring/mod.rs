@@ -25,18 +25,24 @@ pub(crate) fn run(args: &RingBenchArgs) -> Result<Exit, CliError> {
     let cases = args.cases()?;
     let conditions = args.conditions()?;
     let rows = measure(&cases, &conditions);
-    let repetition = conditions.keys.repetition();
-    let keys = args.describe_keys(conditions.keys.len(), repetition.distinct);
-    let report = RingBenchReport::new(rows, keys, repetition, conditions.clusters)
-        .ok_or_else(|| CliError::usage("none of the algorithms supports these clusters"))?;
-    let table = report.table(args.output);
+    if rows.is_empty() {
+        return Err(CliError::usage("none of the algorithms supports these clusters"));
+    }
+    let keys = args.describe_keys(conditions.keys.len(), conditions.repetition.distinct);
+    let kinds = rows.chunk_by(|one, next| one.case.kind == next.case.kind);
+    let reports: Vec<_> =
+        kinds.map(|rows| RingBenchReport::new(rows, &keys, &conditions)).collect();
+    let table = report::full_table(&rows, args.output);
     output::print_report(&table, &BTreeMap::from([("rows", &table)]), args.output, |out| {
-        report.write(out, args.output)
+        report::write(out, &reports, args.output, args.printed_nodes_min())
     })?;
     if let Some(folder) = args.chart_folder() {
-        svg::save(folder, &charts::all(&report))?;
+        let named = reports.iter().zip(["", "replicated-"]);
+        let charts: Vec<_> =
+            named.flat_map(|(report, prefix)| charts::all(report, prefix)).collect();
+        svg::save(folder, &charts)?;
     }
-    judge(&args.check, &report)
+    judge(&args.check, &reports)
 }
 
 /// Measures all cases. Those that an algorithm does not support are reported and left out.
@@ -60,7 +66,7 @@ fn measure(cases: &[Case], conditions: &Conditions) -> Vec<Row> {
             Err(_) => {}
         }
     }
-    for rows in rows.chunk_by_mut(|one, next| one.case.nodes == next.case.nodes) {
+    for rows in rows.chunk_by_mut(|one, next| one.case.competes_with(&next.case)) {
         progress.start_step(format!("timing lookups on {}", counted(rows[0].case.nodes, "node")));
         conditions.time(rows);
     }
@@ -69,20 +75,24 @@ fn measure(cases: &[Case], conditions: &Conditions) -> Vec<Row> {
 
 /// Evaluates the checks for every row. Not every algorithm has every figure, but it is an error to
 /// check one that none of them has.
-fn judge(checks: &[Check], report: &RingBenchReport) -> Result<Exit, CliError> {
+fn judge(checks: &[Check], reports: &[RingBenchReport]) -> Result<Exit, CliError> {
     let mut exit = Exit::Ok;
     for check in checks {
         let figure = Figure::ALL.into_iter().find(|figure| figure.name() == check.name());
-        let values = report.rows().iter().filter_map(|row| Some((row, row.figure(figure?)?)));
+        let rows =
+            reports.iter().flat_map(|report| report.rows().iter().map(move |row| (report, row)));
+        let values = rows.filter_map(|(report, row)| Some((report, row, row.figure(figure?)?)));
         if values.clone().next().is_none() {
             return Err(CliError::usage(format!(
                 "cannot check {}, because this run did not measure it; see --scenario and --rounds",
                 check.name()
             )));
         }
-        for (row, fault) in values.filter_map(|(row, value)| Some((row, check.fault(value)?))) {
+        for (report, row, value) in values {
+            let Some(fault) = check.fault(value) else { continue };
+            let kind = report.kind();
             let nodes = counted(row.case.nodes, "node");
-            output::note(format_args!("{} on {nodes}: {fault}", report.label(row)));
+            output::note(format_args!("{} on {nodes} ({kind}): {fault}", report.label(row)));
             exit = Exit::Failed;
         }
     }

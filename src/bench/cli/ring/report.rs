@@ -1,21 +1,20 @@
 //! The results of a run as a table, with the sentences that explain it.
 
-use super::standings::{self, Contestant, enumeration};
+use super::standings::{self, Contestant};
+use crate::Parameter;
 use crate::case::{Case, Row};
-use crate::cli::svg::wrapped;
+use crate::cli::svg::{COLUMNS, wrapped};
+use crate::comparison::Conditions;
 use crate::figure::Figure;
-use crate::{Family, Parameter, Repetition};
 use ringcached_terminal::numbers::{counted, thousands};
 use ringcached_terminal::output::{Cell, Format, TableBuilder, TextTable};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-/// The width of the default table, and of the text around it.
-const COLUMNS: usize = 100;
-
 /// The figures of the plain table, if they were measured.
-pub(super) const HEADLINE_FIGURES: [Figure; 8] = [
+pub(super) const HEADLINE_FIGURES: [Figure; 9] = [
     Figure::FullestNode,
+    Figure::EmptiestNode,
     Figure::JoinMoved,
     Figure::LeaveMoved,
     Figure::ZoneLossMoved,
@@ -25,36 +24,33 @@ pub(super) const HEADLINE_FIGURES: [Figure; 8] = [
     Figure::MemoryBytes,
 ];
 
-/// The rows of a run, and what they were measured on.
-pub(super) struct RingBenchReport {
+/// The rows of one kind of cluster, and what they were measured on.
+pub(super) struct RingBenchReport<'a> {
     /// At least one, from the smallest cluster to the largest.
-    rows: Vec<Row>,
-    keys: String,
-    repetition: Repetition,
-    clusters: u64,
+    rows: &'a [Row],
+    keys: &'a str,
+    conditions: &'a Conditions,
     /// The parameters that the user gave several values.
     varied: Vec<Parameter>,
 }
 
-impl RingBenchReport {
-    /// `keys` describes the keys for people. There is no report without rows.
-    pub(super) fn new(
-        rows: Vec<Row>,
-        keys: String,
-        repetition: Repetition,
-        clusters: u64,
-    ) -> Option<Self> {
+impl<'a> RingBenchReport<'a> {
+    /// `keys` describes the keys for people.
+    pub(super) fn new(rows: &'a [Row], keys: &'a str, conditions: &'a Conditions) -> Self {
         let is_varied = |&parameter: &Parameter| {
             let values = rows.iter().filter_map(|row| setting(&row.case, parameter));
             values.collect::<BTreeSet<_>>().len() > 1
         };
-        let all = [Parameter::Vnodes, Parameter::Slots, Parameter::Bound];
-        let varied = all.into_iter().filter(is_varied).collect();
-        (!rows.is_empty()).then_some(Self { rows, keys, repetition, clusters, varied })
+        let varied = Parameter::ALL.iter().copied().filter(is_varied).collect();
+        Self { rows, keys, conditions, varied }
     }
 
     pub(super) fn rows(&self) -> &[Row] {
-        &self.rows
+        self.rows
+    }
+
+    pub(super) fn kind(&self) -> String {
+        self.rows[0].case.kind.describe()
     }
 
     /// The rows of each cluster size.
@@ -78,139 +74,171 @@ impl RingBenchReport {
     }
 
     pub(super) fn keys(&self) -> &str {
-        &self.keys
+        self.keys
     }
 
     /// Says what was measured, in a sentence.
     pub(super) fn conditions(&self) -> String {
-        match self.clusters {
+        match self.conditions.clusters {
             1 => format!("{}, on one random cluster.", self.keys),
             clusters => format!("{}, averaged over {clusters} random clusters.", self.keys),
         }
     }
 
-    /// Says who wins what on the largest cluster.
-    fn verdict(&self) -> Vec<String> {
-        let rows = self.largest();
-        let contestant = |row| Contestant { label: self.label(row), row };
-        standings::sentences(&rows.iter().map(contestant).collect::<Vec<_>>(), self.noise())
-    }
-
-    /// How much a node's load varies by chance on the largest cluster.
-    fn noise(&self) -> f64 {
-        self.repetition.noise(self.largest()[0].case.smallest_share())
-    }
-
-    /// Writes the table for people, with a key to its columns and the verdict.
-    pub(super) fn write(&self, out: &mut dyn Write, format: Format) -> io::Result<()> {
-        let paragraph = |out: &mut dyn Write, text: &str| {
-            wrapped(text, COLUMNS).iter().try_for_each(|line| writeln!(out, "{line}"))
-        };
-        paragraph(out, &format!("{} Lower is better.", self.conditions()))?;
-        let mut lines = self.table(format).lines(format, usize::MAX).into_iter();
-        let heading = lines.next().unwrap_or_default();
-        write!(out, "\n{heading}")?;
-        for rows in self.sizes() {
-            writeln!(out)?;
-            lines.by_ref().take(rows.len()).try_for_each(|line| writeln!(out, "{line}"))?;
-        }
-        writeln!(out)?;
-        let mut notes = self.column_notes().into_iter().chain(self.algorithm_notes());
-        notes.try_for_each(|note| paragraph(out, &note))?;
-        for sentence in self.verdict() {
-            writeln!(out)?;
-            paragraph(out, &sentence)?;
-        }
-        Ok(())
-    }
-
-    fn column_notes(&self) -> [String; 2] {
-        let nodes = counted(self.largest()[0].case.nodes, "node");
-        let noise = Figure::Stddev.format()(self.noise());
-        [
-            format!(
-                "Fullest node: load above its fair share. On {nodes}, chance alone varies a load by {noise}."
-            ),
-            "Moved: keys that changed nodes, as a multiple of those that had to.".to_owned(),
-        ]
-    }
-
     /// What a reader has to know about the algorithms to judge the comparison.
-    pub(super) fn algorithm_notes(&self) -> Vec<String> {
+    pub(super) fn algorithm_notes(&self) -> Vec<&'static str> {
+        let has = |name: &str| self.rows.iter().any(|row| row.case.algorithm.name == name);
         let mut notes = Vec::new();
-        let names = |wanted: &dyn Fn(&Row) -> bool| {
-            let rows = self.largest().iter().filter(|row| wanted(row));
-            let mut names: Vec<&str> = rows.map(|row| row.case.algorithm.name).collect();
-            names.dedup();
-            (!names.is_empty()).then(|| enumeration(&names))
-        };
-        if names(&|row| row.case.algorithm.name == "ketama-tuned").is_some() {
+        if has("ketama-tuned") {
             notes.push(
-                "ketama uses MD5 and 160 points per node. ketama-tuned uses xxh3 and as many points as ringcached."
-                    .into(),
+                "ketama uses MD5 and 160 points; ketama-tuned has ringcached's hash and points.",
             );
         }
-        if let Some(names) = names(&|row| row.case.algorithm.family == Family::Numbered) {
-            notes.push(format!(
-                "{names} can only drop the last node, so when another one leaves, the last takes over its number."
-            ));
+        if has("jump") {
+            notes.push(
+                "jump can only drop its last bucket, which takes the place of one that leaves.",
+            );
         }
-        let single = names(&|row| !row.case.algorithm.replicated);
-        if let Some(names) = single
-            && self.rows[0].case.layout.copies > 1
-        {
-            notes.push(format!(
-                "Only first copies are compared, because {names} cannot place a second one."
-            ));
+        if self.rows[0].case.kind.copies > 1 && (has("jump") || has("maglev")) {
+            notes.push(
+                "jump and maglev define no copies: jump rehashes, maglev takes other entries.",
+            );
         }
         notes
     }
 
-    pub(super) fn table(&self, format: Format) -> TextTable {
-        let mut table = TableBuilder::new(&self.rows);
-        table.numbers("nodes", |row| row.case.nodes as u64, thousands);
-        table.words("algorithm", |row| match format {
-            Format::Table => self.label(row),
-            _ => row.case.algorithm.name.to_owned(),
-        });
-        table.words("origin", |row| row.case.algorithm.origin.to_owned()).only_wide();
-        table.words("hash", |row| row.case.algorithm.hash.to_owned()).only_wide();
-        table.words("weights", weights).only_wide();
-        let zones = |row: &Row| row.case.zones.iter().collect::<BTreeSet<_>>().len() as u64;
-        table.numbers("zones", zones, thousands).only_wide();
-        table.numbers("copies", |row| u64::from(row.case.layout.copies), thousands).only_wide();
-        let vnodes = |row: &Row| Some(u64::from(row.case.layout_using(Parameter::Vnodes)?.vnodes));
-        table.numbers("vnodes", vnodes, thousands).only_wide();
-        let slots = |row: &Row| Some(u64::from(row.case.layout_using(Parameter::Slots)?.slots()));
-        table.numbers("slots", slots, thousands).only_wide();
-        let bound = |row: &Row| Some(row.case.layout_using(Parameter::Bound)?.bound.to_string());
-        table.words("bound", bound).only_wide();
-        for figure in Figure::ALL {
-            // Programs get the same columns from every run.
-            if format.is_for_people() && self.rows.iter().all(|row| row.figure(figure).is_none()) {
-                continue;
-            }
-            let cell = |row: &Row| Cell::number(row.figure(figure), figure.format());
-            let column = table.cells(figure.name(), cell).aligned_right();
-            column.headed(&figure.heading().to_uppercase());
-            if !HEADLINE_FIGURES.contains(&figure) {
-                column.only_wide();
-            }
+    /// Writes the table, and who wins what on the largest cluster.
+    fn write(&self, out: &mut dyn Write, format: Format, nodes_min: usize) -> io::Result<()> {
+        let nodes = self.largest()[0].case.nodes;
+        let sizes: Vec<_> =
+            self.sizes().filter(|rows| rows[0].case.nodes >= nodes_min.min(nodes)).collect();
+        let (table, floor_lines) = match format {
+            Format::Table => (self.short_table(&sizes), 1),
+            _ => (full_table(&sizes.concat(), format), 0),
+        };
+        let mut lines = table.lines(format, usize::MAX).into_iter();
+        writeln!(out, "With {}:\n\n{}", self.kind(), lines.next().unwrap_or_default())?;
+        for rows in sizes {
+            lines
+                .by_ref()
+                .take(rows.len() + floor_lines)
+                .try_for_each(|line| writeln!(out, "{line}"))?;
+            writeln!(out)?;
+        }
+        let contestant = |row| Contestant { label: self.label(row), row };
+        let contestants: Vec<_> = self.largest().iter().map(contestant).collect();
+        let verdicts = standings::verdicts(&contestants, self.conditions.clusters);
+        if verdicts.is_empty() {
+            return Ok(());
+        }
+        writeln!(out, "Best on {}:", counted(nodes, "node"))?;
+        for (subject, verdict) in verdicts {
+            define(out, &format!("  {subject}"), &verdict)?;
+        }
+        writeln!(out)
+    }
+
+    /// The headline figures, with the noise floor below the rows of each size.
+    fn short_table(&self, sizes: &[&[Row]]) -> TextTable {
+        let mut lines = Vec::new();
+        for rows in sizes {
+            lines.extend(rows.iter().map(|row| (self.label(row), row.clone())));
+            let floor = rows[0].floor;
+            let figures =
+                [(Figure::FullestNode, floor.fullest), (Figure::EmptiestNode, floor.emptiest)];
+            lines.push((
+                "noise floor".to_owned(),
+                Row { figures: figures.into(), ..rows[0].clone() },
+            ));
+        }
+        let mut table = TableBuilder::new(&lines);
+        table.numbers("nodes", |(_, row)| row.case.nodes as u64, thousands);
+        table.words("algorithm", |(label, _)| label.clone());
+        for figure in HEADLINE_FIGURES.into_iter().filter(|&figure| is_measured(self.rows, figure))
+        {
+            table
+                .numbers(figure.name(), |(_, row)| row.figure(figure), figure.format())
+                .headed(&figure.short_heading());
         }
         table.finish()
     }
 }
 
-/// A parameter's value in words, if the algorithm uses it.
-fn setting(case: &Case, parameter: Parameter) -> Option<String> {
-    let layout = case.layout_using(parameter)?;
-    Some(match parameter {
-        Parameter::Vnodes => counted(layout.vnodes as usize, "vnode"),
-        Parameter::Slots => format!("2^{} slots", layout.slot_bits),
-        Parameter::Bound => format!("bound {}", layout.bound),
-    })
+/// Writes the reports for people, after a key to their columns. Clusters of fewer than `nodes_min`
+/// nodes are left out.
+pub(super) fn write(
+    out: &mut dyn Write,
+    reports: &[RingBenchReport],
+    format: Format,
+    nodes_min: usize,
+) -> io::Result<()> {
+    let Some(last) = reports.last() else { return Ok(()) };
+    writeln!(out, "{}\n", wrapped(&last.conditions(), COLUMNS).join("\n"))?;
+    let changes = counted(last.conditions.clusters as usize * last.conditions.changes, "change");
+    define(out, "Fullest, emptiest", "a node's load, compared with its fair share")?;
+    define(out, "Noise floor", "what chance alone does to a perfect algorithm, on average")?;
+    define(out, "Join, leave", &format!("copies moved over those that had to, in {changes} each"))?;
+    define(out, "Lookup", "the time to hash a key and find all its copies")?;
+    writeln!(out)?;
+    reports.iter().try_for_each(|report| report.write(out, format, nodes_min))?;
+    last.algorithm_notes().iter().try_for_each(|note| writeln!(out, "{note}"))?;
+    if last.rows[0].case.nodes < nodes_min {
+        writeln!(
+            out,
+            "Smaller clusters are in the charts and in -o wide. For others, use --nodes."
+        )?;
+    }
+    Ok(())
 }
 
-fn weights(row: &Row) -> String {
-    row.case.weights.iter().map(u32::to_string).collect::<Vec<_>>().join(",")
+/// Writes a term, and a text that wraps beside it.
+fn define(out: &mut dyn Write, mut term: &str, text: &str) -> io::Result<()> {
+    const INDENT: usize = 19;
+    for line in wrapped(text, COLUMNS - INDENT) {
+        writeln!(out, "{term:INDENT$}{line}")?;
+        term = "";
+    }
+    Ok(())
+}
+
+/// Every setting and every figure of the rows.
+pub(super) fn full_table(rows: &[Row], format: Format) -> TextTable {
+    let mut table = TableBuilder::new(rows);
+    table.numbers("nodes", |row| row.case.nodes as u64, thousands);
+    table.words("algorithm", |row| row.case.algorithm.name.to_owned());
+    table.words("origin", |row| row.case.algorithm.origin.to_owned());
+    table.words("hash", |row| row.case.algorithm.hash.to_owned());
+    table.words("weights", |row| row.case.kind.weight_list());
+    table.numbers("zones", |row| row.case.kind.zone_count() as u64, thousands);
+    table.numbers("copies", |row| u64::from(row.case.kind.copies), thousands);
+    for parameter in Parameter::ALL {
+        let cell = |Row { case, .. }: &Row| {
+            if case.algorithm.parameters.contains(parameter) {
+                parameter.cell(&case.layout)
+            } else {
+                Cell::words(None)
+            }
+        };
+        table.cells(parameter.name(), cell).aligned_right();
+    }
+    table.numbers("fullest_floor", |row| row.floor.fullest, Figure::FullestNode.format());
+    table.numbers("emptiest_floor", |row| row.floor.emptiest, Figure::EmptiestNode.format());
+    for figure in Figure::ALL {
+        // Programs get the same columns from every run.
+        if !format.is_for_people() || is_measured(rows, figure) {
+            table
+                .numbers(figure.name(), |row| row.figure(figure), figure.format())
+                .headed(&figure.short_heading());
+        }
+    }
+    table.finish()
+}
+
+pub(super) fn is_measured(rows: &[Row], figure: Figure) -> bool {
+    rows.iter().any(|row| row.figure(figure).is_some())
+}
+
+/// A parameter's value in words, if the algorithm uses it.
+fn setting(case: &Case, parameter: Parameter) -> Option<String> {
+    case.algorithm.parameters.contains(&parameter).then(|| parameter.label(&case.layout))
 }

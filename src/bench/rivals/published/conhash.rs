@@ -2,8 +2,9 @@
 //! allocates another one for the key.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
+use crate::placement::{Algorithm, Family, Placement, Setup};
 use crate::rivals::fit;
+use crate::tuning::Parameter;
 use conhash::{ConsistentHash, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,7 +13,6 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     origin: "conhash 0.5.1",
     hash: "xxh3 (default MD5)",
     family: Family::VnodeRing,
-    weighted: true,
     replicated: false,
     parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(ConhashRing(ring(setup)?))),
@@ -38,6 +38,7 @@ fn ring(setup: &Setup) -> Result<ConsistentHash<HashedMember>, String> {
 }
 
 impl Placement for ConhashRing {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
         self.0.get(key).expect("the ring has points").index
     }

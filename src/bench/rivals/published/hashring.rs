@@ -4,9 +4,10 @@
 //! replication.
 
 use super::member::{Vnode, members};
-use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
+use crate::placement::{Algorithm, Family, Placement, Setup};
 use crate::rivals::fit;
 use crate::rivals::hasher::{RivalKey, Seeded};
+use crate::tuning::Parameter;
 use hashring::HashRing;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -14,7 +15,6 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     origin: "hashring 0.3.6",
     hash: "xxh3 (default SipHash-2-4)",
     family: Family::VnodeRing,
-    weighted: true,
     replicated: false,
     parameters: &[Parameter::Vnodes],
     build: |setup| Ok(Box::new(HashringRing(ring(setup)?))),
@@ -34,6 +34,7 @@ fn ring(setup: &Setup) -> Result<HashRing<Vnode, Seeded>, String> {
 }
 
 impl Placement for HashringRing {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
         self.0.get(&RivalKey(key)).expect("the ring has points").member.index
     }

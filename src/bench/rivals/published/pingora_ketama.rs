@@ -4,9 +4,12 @@
 //! rings with very many points a change may therefore move a key between two unchanged nodes.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Family, Parameter, Placement, Setup};
-use crate::rivals::{fit, walk};
+use crate::placement::{Algorithm, Family, Placement, Setup};
+use crate::rivals::fit;
+use crate::rivals::walk::NodeZones;
+use crate::tuning::Parameter;
 use pingora_ketama::{Bucket, Continuum, DEFAULT_POINT_MULTIPLE, Version};
+use std::iter;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
@@ -14,7 +17,6 @@ pub(super) const ALGORITHM: Algorithm = Algorithm {
     origin: "pingora-ketama 0.9.1",
     hash: "crc32",
     family: Family::VnodeRing,
-    weighted: true,
     replicated: true,
     parameters: &[],
     build: |setup| Ok(Box::new(Pingora::new(setup, Version::V1, DEFAULT_POINT_MULTIPLE)?)),
@@ -32,7 +34,7 @@ pub(super) const ALGORITHM_V2: Algorithm = Algorithm {
 
 struct Pingora {
     ring: Continuum,
-    nodes: usize,
+    zones: NodeZones,
     points: usize,
 }
 
@@ -45,21 +47,22 @@ impl Pingora {
         let weight: u32 = members.iter().map(|(_, weight)| weight).sum();
         let points = (weight * per_weight) as usize;
         let ring = Continuum::new_with_version(&buckets, version);
-        Ok(Self { ring, nodes: members.len(), points })
+        Ok(Self { ring, zones: NodeZones::new(&setup.nodes), points })
     }
 }
 
 impl Placement for Pingora {
+    #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
         index(&self.ring.node(key).expect("the ring has points"))
     }
 
-    /// The crate's iterator visits the points endlessly and repeats nodes, so the adapter limits it
-    /// and skips duplicates.
+    /// The crate visits the points endlessly, so the adapter stops after one turn.
+    #[inline]
     fn owners(&self, key: &[u8], owners: &mut [u16]) -> usize {
-        let wanted = owners.len().min(self.nodes);
-        let one_turn = self.ring.node_iter(key).take(self.points).map(index);
-        walk::distinct(one_turn, &mut owners[..wanted], 0)
+        let mut point = self.ring.node_idx(key);
+        let walk = iter::from_fn(move || self.ring.get_addr(&mut point).map(index));
+        self.zones.owners(walk.take(self.points), owners)
     }
 }
 

@@ -16,7 +16,13 @@ fn command(options: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ringcached-bench"));
     command.arg("ring").args(options.split_whitespace());
     let algorithms = ALGORITHMS.join(",");
-    let quick = [("--keys", "20k"), ("--repeat", "1"), ("--rounds", "0"), ("--algo", &algorithms)];
+    let quick = [
+        ("--keys", "20k"),
+        ("--repeat", "1"),
+        ("--changes", "1"),
+        ("--rounds", "0"),
+        ("--algo", &algorithms),
+    ];
     for (name, value) in quick.into_iter().filter(|(name, _)| !options.contains(name)) {
         command.args([name, value]);
     }
@@ -58,20 +64,28 @@ fn refusal(options: &str) -> String {
 #[ignore = "full suite"]
 fn a_default_run_prints_a_table_and_a_verdict_and_draws_charts() {
     let folder = TempDir::new().unwrap();
-    let text = stdout(&command("--rounds 1").current_dir(&folder).output().unwrap());
-    assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+    let text = stdout(&command("--rounds 1 --keys 5k").current_dir(&folder).output().unwrap());
+    // The timings of an unoptimised build have more digits, which widen the table.
+    let is_table = |line: &str| line.starts_with("NODES") || line.starts_with("  100");
+    assert!(text.lines().all(|line| line.len() <= if is_table(line) { 90 } else { 80 }), "{text}");
     assert!(!text.contains('\u{1b}'), "{text}");
-    for name in ALGORITHMS {
-        assert!(text.contains(&format!("  100  {name} ")), "{text}");
+    for name in ALGORITHMS.into_iter().chain(["noise floor"]) {
+        assert_eq!(text.matches(&format!("  100  {name} ")).count(), 2, "{text}");
     }
-    let prose = text.replace('\n', " ");
-    for words in ["FULLEST NODE", "On 100 nodes, ", "the fewest keys", "ringcached trails the best"]
+    for words in [
+        "With 1 copy, 1 zone, equal weights:",
+        "With 2 copies, 3 zones, weights 1,2:",
+        "FULLEST  EMPTIEST",
+        "Best on 100 nodes:",
+        "; ringcached ",
+    ] {
+        assert!(text.contains(words), "{words}: {text}");
+    }
+    let charts = ["overview", "load", "lookup", "fullest", "emptiest", "join", "leave"];
+    for chart in charts.into_iter().flat_map(|name| [name.to_owned(), format!("replicated-{name}")])
     {
-        assert!(prose.contains(words), "{words}: {text}");
-    }
-    for chart in ["overview", "load", "lookup", "balance", "join", "leave"] {
         let svg = fs::read_to_string(folder.path().join(format!("ring-charts/{chart}.svg")))
-            .expect(chart);
+            .expect(&chart);
         assert!(svg.ends_with("</svg>\n") && !svg.contains("NaN"), "{chart}");
         assert!(ALGORITHMS.iter().all(|name| svg.contains(&format!(">{name}"))), "{chart}");
     }
@@ -89,7 +103,7 @@ fn scripts_get_no_charts_unless_they_ask() {
 
 #[test]
 fn defaults_are_those_of_the_server() {
-    let row = &rows("--nodes 200 --algo ringcached")[0];
+    let row = &rows("--nodes 200 --algo ringcached --zones 1")[0];
     let layout = Layout::default();
     assert_eq!(row["copies"], layout.copies);
     assert_eq!(row["slots"], layout.slots());
@@ -100,58 +114,59 @@ fn defaults_are_those_of_the_server() {
 #[test]
 #[ignore = "full suite"]
 fn movement_is_what_the_literature_predicts() {
-    let rows = rows("--nodes 41 --keys 100k --scenario join,leave,zone-loss,resize --zones 4");
+    let rows =
+        rows("--nodes 41 --keys 100k --scenario join,leave,zone-loss,resize --zones 4 --copies 1");
     let row = |name| rows.iter().find(|row| row["algorithm"] == name).unwrap();
     for name in ["ketama", "ketama-tuned", "rendezvous"] {
         for figure in ["join_moved", "leave_moved", "zone_loss_moved", "resize_moved"] {
             assert_eq!(row(name)[figure], 1.0, "{name}: {figure}");
         }
     }
-    assert_eq!(row("rendezvous")["leave_copies_moved"], 1.0);
     assert_eq!(row("jump")["join_moved"], 1.0);
     assert!((1.85..2.1).contains(&number(row("jump"), "leave_moved")));
-    assert!(row("jump")["resize_moved"].is_null(), "jump has no weights");
+    assert_eq!(row("jump")["resize_moved"], 1.0);
     assert!((1.05..1.5).contains(&number(row("maglev"), "join_moved")));
     assert!((1.0..1.1).contains(&number(row("ringcached"), "join_moved")));
 }
 
 #[test]
 fn only_the_algorithms_that_use_a_parameter_get_a_row_for_each_value() {
-    let options = "--nodes 3,5..6 --algo ringcached,jump --bound 5%,none";
+    let options = "--nodes 3,5..6 --algo ringcached,jump --copies 2 --slots 2^10,2^12";
     assert_eq!(rows(options).len(), 3 * 3);
     let text = stdout(&run(&format!("{options} --no-svg")));
-    assert!(text.contains("6  ringcached (bound none) ") && text.contains("6  jump "), "{text}");
+    assert!(text.contains("6  ringcached (2^12 slots) ") && text.contains("6  jump "), "{text}");
 }
 
 #[test]
 #[ignore = "full suite"]
 fn the_same_seed_gives_the_same_results() {
-    assert_eq!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 7"));
-    assert_ne!(rows("--nodes 10 --seed 7"), rows("--nodes 10 --seed 8"));
+    assert_eq!(rows("--nodes 10 --keys 2k --seed 7"), rows("--nodes 10 --keys 2k --seed 7"));
+    assert_ne!(rows("--nodes 10 --keys 2k --seed 7"), rows("--nodes 10 --keys 2k --seed 8"));
 }
 
 #[test]
 fn the_bound_limits_the_fullest_node() {
-    let rows = rows("--nodes 10 --algo ringcached --vnodes 32 --bound 5%,none --keys 200k");
+    let rows =
+        rows("--nodes 10 --algo ringcached --copies 1 --vnodes 32 --bound 5%,none --keys 200k");
     assert!(number(&rows[0], "fullest_node") < 1.07, "{}", rows[0]);
     assert!(number(&rows[1], "fullest_node") > 1.1, "{}", rows[1]);
 }
 
 #[test]
 fn popular_keys_overload_a_node() {
-    let row = &rows("--nodes 10 --algo ringcached --dist zipf:1.1")[0];
-    assert!(number(row, "fullest_node") > 1.4, "{row}");
-    assert!(number(row, "copies_fullest_node") < number(row, "fullest_node"), "{row}");
+    let row = &rows("--nodes 10 --algo ringcached --dist zipf:1.1 --copies 2")[0];
+    assert!(number(row, "fullest_primary") > 1.4, "{row}");
+    assert!(number(row, "fullest_node") < number(row, "fullest_primary"), "{row}");
 }
 
 #[test]
 fn keys_come_from_a_file_or_from_stdin() {
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("a<b.txt"), "user:1\n".repeat(3)).unwrap();
-    let mut from_file = command("--nodes 1,4 --rounds 1 --keys-file a<b.txt");
+    let mut from_file = command("--nodes 1,4 --copies 1 --rounds 1 --keys-file a<b.txt");
     let text = stdout(&from_file.current_dir(&folder).output().unwrap());
     assert!(text.starts_with("3 requests for 1 key from a<b.txt"), "{text}");
-    assert_eq!(text.matches("+300.0%").count(), ALGORITHMS.len(), "one node gets all: {text}");
+    assert_eq!(text.matches("+300.0%").count(), ALGORITHMS.len() + 1, "one node gets all: {text}");
     let svg = fs::read_to_string(folder.path().join("ring-charts/overview.svg")).unwrap();
     assert!(svg.contains("a&lt;b.txt") && !svg.contains("NaN"), "{svg}");
 
@@ -181,19 +196,19 @@ fn unusable_key_files_are_explained() {
 fn timings_need_rounds() {
     let timed = &rows("--nodes 3 --algo ringcached --rounds 2")[0];
     let untimed = &rows("--nodes 3 --algo ringcached")[0];
-    for name in ["hash_ns", "lookup_ns", "owners_ns", "latency_ns", "build_ms"] {
+    for name in ["hash_ns", "lookup_ns", "latency_ns", "build_ms"] {
         assert!(number(timed, name) > 0.0 && untimed[name].is_null(), "{name}");
     }
 }
 
 #[test]
 fn checks_decide_the_exit_code() {
-    let options = "--nodes 10 --algo ketama,jump --no-svg --check";
+    let options = "--nodes 10 --copies 1 --algo ketama,jump --no-svg --check";
     stdout(&run(&format!("{options} join_moved<=1x")));
     let output = run(&format!("{options} leave_moved<=1x"));
     assert_eq!(output.status.code(), Some(1));
     let text = stderr(&output);
-    assert!(text.contains("jump on 10 nodes: ") && !text.contains("ketama"), "{text}");
+    assert!(text.contains("jump on 10 nodes (1 copy, ") && !text.contains("ketama"), "{text}");
     assert!(refusal(&format!("{options} lookup_ns<1")).contains("cannot check lookup_ns"));
 }
 
@@ -212,7 +227,7 @@ fn invalid_options_are_explained() {
         ("--vnodes 0", "0 virtual nodes"),
         ("--zones 0", "--zones must be between 1 and 65535"),
         ("--zones 1000000000000", "--zones must be between 1 and 65535"),
-        ("--algo jump --weights 1,2", "none of the algorithms supports"),
+        ("--algo ketama --nodes 2000 --weights 1000", "none of the algorithms supports"),
     ] {
         let text = refusal(options);
         assert!(text.contains(words), "{options}: {text}");
@@ -220,10 +235,40 @@ fn invalid_options_are_explained() {
 }
 
 #[test]
-fn algorithms_without_weights_are_skipped() {
-    let output = run("--nodes 3,4 --algo maglev,jump --weights 1,2 -o csv");
-    assert_eq!(stdout(&output).lines().count(), 3, "the heading and maglev twice");
-    assert_eq!(stderr(&output).matches("Skipping jump: it does not support weights.").count(), 1);
+fn an_algorithm_that_cannot_build_a_cluster_is_skipped() {
+    let output = run("--nodes 2000 --algo maglev,ketama --weights 1000 -o csv");
+    assert_eq!(stdout(&output).lines().count(), 2, "the heading and maglev");
+    assert_eq!(stderr(&output).matches("Skipping ketama: it needs").count(), 1);
+}
+
+#[test]
+fn a_default_run_covers_four_sizes_with_and_without_replication() {
+    let rows = rows("--algo jump --keys 100");
+    let cluster = |row| ["nodes", "copies", "zones"].map(|name| number(row, name) as u32);
+    let expected = [(1, 1), (2, 3)]
+        .map(|(copies, zones)| [3, 10, 30, 100].map(|nodes| [nodes, copies, zones]));
+    assert_eq!(rows.iter().map(cluster).collect::<Vec<_>>(), expected.concat());
+}
+
+/// A clumsy way of adding them would make a rival look worse than it is.
+#[test]
+fn rivals_keep_their_strengths_with_copies_zones_and_weights() {
+    let rows = rows("--nodes 12 --zones 3 --weights 1,2 --changes 2 --algo jump,rendezvous,maglev");
+    for (row, (join, leave)) in rows.iter().zip([(1.55, 3.0), (1.0, 1.0), (1.6, 1.6)]) {
+        assert!((1.0..=join).contains(&number(row, "join_moved")), "{row}");
+        assert!((1.0..=leave).contains(&number(row, "leave_moved")), "{row}");
+        assert!(
+            number(row, "fullest_node") - 1.0 < 2.0 * (number(row, "fullest_floor") - 1.0),
+            "{row}"
+        );
+    }
+}
+
+/// Under jump, the first two of three nodes each move 1.5 times their keys, and the last only its own.
+#[test]
+fn movement_is_that_of_all_changes_together() {
+    let row = &rows("--nodes 3 --copies 1 --algo jump --changes 3")[0];
+    assert!((1.3..1.37).contains(&number(row, "leave_moved")), "{row}");
 }
 
 #[test]
@@ -237,8 +282,10 @@ fn the_commands_of_the_page_run() {
     for text in commands {
         // The page's numbers of keys and clusters would take a minute.
         let words: Vec<&str> = text.lines().next().unwrap().split_whitespace().collect();
-        let kept = words.chunks(2).filter(|option| !["--keys", "--repeat"].contains(&option[0]));
-        let options = kept.collect::<Vec<_>>().concat().join(" ");
+        let kept = words
+            .chunks(2)
+            .filter(|option| !["--keys", "--repeat", "--changes", "--rounds"].contains(&option[0]));
+        let options = kept.collect::<Vec<_>>().concat().join(" ") + " --keys 2k";
         stdout(&command(&options).current_dir(&folder).output().unwrap());
     }
 }
