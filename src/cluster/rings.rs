@@ -290,7 +290,7 @@ impl RingState {
     /// cancels a change without waiting for acknowledgements, so phases of that kind may be
     /// skipped.
     fn may_follow(&self, before: &Self) -> bool {
-        let is_next_epoch = self.ring_epoch == before.ring_epoch + 1;
+        let is_next_epoch = self.ring_epoch == before.ring_epoch.saturating_add(1);
         let is_next_phase = is_next_epoch && self.is_same_change(before);
         // Settings that leave the ring as it is take effect without further phases.
         let starts_from = |nodes: &[Node], settings: ClusterSettings| {
@@ -343,7 +343,7 @@ impl RingState {
     #[must_use]
     pub fn with_coordinator(&self, me: NodeId, seen: u64) -> Self {
         Self {
-            coordinator_epoch: self.coordinator_epoch.max(seen) + 1,
+            coordinator_epoch: self.coordinator_epoch.max(seen).saturating_add(1),
             coordinator: me,
             ..self.clone()
         }
@@ -419,7 +419,7 @@ impl RingState {
     }
 
     fn with_phase(&self, phase: RingPhase) -> Self {
-        Self { phase, ring_epoch: self.ring_epoch + 1, ..self.clone() }
+        Self { phase, ring_epoch: self.ring_epoch.saturating_add(1), ..self.clone() }
     }
 
     /// The first phase of a change from the old nodes to `wanted`.
@@ -561,6 +561,13 @@ mod tests {
             assert!(steps.len() < 10, "{steps:?}");
         }
         steps
+    }
+
+    #[test]
+    fn the_highest_epochs_do_not_wrap_around() {
+        let last = RingState { ring_epoch: u64::MAX, ..settled(&[A, B]) };
+        assert_eq!(last.with_coordinator(A, u64::MAX).coordinator_epoch, u64::MAX);
+        assert_eq!(last.next(&known(&[A, B, C], &ALL)).unwrap().ring_epoch, u64::MAX);
     }
 
     #[test]
