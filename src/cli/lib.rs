@@ -19,6 +19,9 @@ mod serve;
 mod terminal_mode;
 mod top;
 
+#[doc(hidden)]
+pub use serve::testing;
+
 use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 use getopt::CommandLine;

@@ -7,7 +7,7 @@ use ringcached_protocol::item::{Key, uri_decoded};
 use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 /// The longest line: a key whose bytes are all escaped, and its metadata.
@@ -41,8 +41,18 @@ impl KeyDump {
     /// If the server cannot be reached, forbids dumps, or is busy with another one.
     pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
         let options = &builder.options;
-        let stream = BufReader::with_capacity(BUFFER_BYTES, options.open_in_time(address).await?);
-        let mut dump = Self { stream, timeout: options.timeout, line: Vec::new() };
+        Self::over(options.open_in_time(address).await?, options.timeout).await
+    }
+
+    /// Asks the server at the other end of a stream.
+    #[expect(clippy::missing_errors_doc, reason = "see `open`")]
+    pub async fn over(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
+        let stream: Box<dyn ByteStream> = Box::new(stream);
+        let stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+        let mut dump = Self { stream, timeout, line: Vec::new() };
         // A walk through the LRU lists misses the items that are read meanwhile, but older servers
         // cannot walk their hash table.
         dump.request("hash").await?;

@@ -9,6 +9,7 @@ use super::{ClientBuilder, ClientError, ErrorReplyKind};
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The longest reply with statistics. That of `stats ring` grows with the nodes.
 const STATISTICS_BYTES_MAX: usize = 4 << 20;
@@ -72,7 +73,12 @@ impl RemoteServer {
         let options = &builder.options;
         let named = if host_of(seed).parse::<IpAddr>().is_ok() { address } else { seed };
         let stream = options.open_in_time_as(address, host_of(named)).await?;
-        Ok(Self { connection: PipelinedConnection::start(stream, options.timeout, None) })
+        Ok(Self::over(stream, options.timeout))
+    }
+
+    /// Talks to the server at the other end of a stream.
+    pub fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static, timeout: Duration) -> Self {
+        Self { connection: PipelinedConnection::start(stream, timeout, None) }
     }
 
     /// Whether the methods of this type can name a key. They cannot if it has more than 186 bytes and a

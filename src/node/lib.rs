@@ -48,10 +48,11 @@ pub use ringcached_remotes::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, Remo
 pub use ringcached_replication::{BULK_TURN_ROOM_BYTES, TransferLimit, Transfers, WriteAck};
 pub use ringcached_telemetry::{Log, LogFormat};
 
-/// What the simulation and the benchmarks need to drive a node without sockets or threads.
+/// What the simulation, the fuzzers and the benchmarks need to drive a node without sockets or threads.
 #[doc(hidden)]
 pub mod testing {
     pub use crate::forecast::Forecaster;
     pub use crate::relay::reporter::OutboxReporter;
+    pub use crate::warm::testing::{read_warm_file, repair_checksums, write_warm_file};
     pub use crate::wiring::{NodeHost, NodeParts};
 }

@@ -14,6 +14,7 @@ mod reload;
 mod secret_file;
 mod secrets;
 mod signals;
+pub mod testing;
 mod users;
 
 pub(crate) use args::{ServeArgs, rate};

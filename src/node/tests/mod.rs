@@ -5,7 +5,6 @@ mod auth;
 mod client;
 mod expiry;
 mod forecast;
-mod fuzz;
 mod incomplete_requests;
 mod rate_limits;
 mod split_input;

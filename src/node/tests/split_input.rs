@@ -143,19 +143,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "full suite"]
-    fn splitting_malformed_text_does_not_change_replies(bytes in mutated(lines()), cuts in vec(any::<Index>(), 0..4)) {
-        check_splits(&bytes, &cuts)?;
-    }
-
-    #[test]
     fn splitting_binary_requests_does_not_change_replies(bytes in mutated(packets()), cuts in vec(any::<Index>(), 0..4)) {
-        check_splits(&bytes, &cuts)?;
-    }
-
-    #[test]
-    #[ignore = "full suite"]
-    fn splitting_random_bytes_does_not_change_replies(bytes in vec(any::<u8>(), 0..300), cuts in vec(any::<Index>(), 0..4)) {
         check_splits(&bytes, &cuts)?;
     }
 }

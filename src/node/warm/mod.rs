@@ -12,6 +12,7 @@
 mod draft;
 pub(crate) mod format;
 mod read;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;

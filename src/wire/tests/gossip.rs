@@ -1,6 +1,5 @@
 //! Properties of gossip messages and members for any input.
 
-use crate::gossip::{decode_gossip, swim_header, swim_member};
 use crate::{decode_info, encode_info};
 use proptest::prelude::*;
 use ringcached_cluster::{
@@ -70,14 +69,6 @@ proptest! {
             other.apply(event, NOW);
         }
         prop_assert_eq!(one, other);
-    }
-
-    #[test]
-    fn arbitrary_bytes_never_panic_the_decoders(bytes in prop::collection::vec(any::<u8>(), 0..1400)) {
-        let _ = decode_info(&bytes);
-        let _ = decode_gossip(&bytes);
-        let _ = swim_header(&bytes);
-        let _ = swim_member(&bytes);
     }
 
     #[test]

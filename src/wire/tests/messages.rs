@@ -3,7 +3,7 @@
 use crate::{
     Ack, Announce, ApplyPhase, CallAddress, ChainedReply, ChainedWrite, Clocks, CompareDigests,
     CompareItems, DecodeError, EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush,
-    FlushProposal, ForwardedRequest, Frames, HandOverOutbox, Hello, Inspect, Inspected, Invalidate,
+    FlushProposal, ForwardedRequest, Frames, HandOverOutbox, Inspect, Inspected, Invalidate,
     KeepJournal, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms,
     NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
     PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
@@ -12,13 +12,10 @@ use crate::{
 };
 use bytes::Bytes;
 use proptest::prelude::*;
-use rand::{RngExt, SeedableRng};
-use rand_xoshiro::SplitMix64;
 use ringcached_protocol::item::{
     Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, KEY_BYTES_MAX, Key, Op, Outcome,
     RecacheTerms, Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
 };
-use std::time::{Duration, Instant};
 
 fn encoded(message: &Message<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -470,113 +467,6 @@ fn frames_hold_the_largest_item() {
     assert!(encoded(&message).len() + 8 + (1 << 30) <= FRAME_BYTES_MAX);
 }
 
-/// Memory that a message owns in addition to the frame that it borrows from.
-fn heap_bytes(message: &Message<'_>) -> usize {
-    match message {
-        Message::Execute(execute) => {
-            execute.requests.capacity() * size_of::<ForwardedRequest<'_>>()
-        }
-        Message::Executed(executed) => executed.replies.capacity() * size_of::<Reply<&[u8]>>(),
-        Message::Replicate(copies) | Message::ChainedWrite(ChainedWrite { copies, .. }) => {
-            copies.items.capacity() * size_of::<ReplicaItem<'_>>()
-        }
-        Message::Ack(_)
-        | Message::ChainedReply(_)
-        | Message::LeaseRequest(_)
-        | Message::Announce(_)
-        | Message::SyncDone(_)
-        | Message::Flush(_)
-        | Message::ApplyPhase(_)
-        | Message::PhaseApplied(_)
-        | Message::CompareDigests(_)
-        | Message::CompareItems(_)
-        | Message::Epochs(_)
-        | Message::SyncAnswer(_)
-        | Message::Clocks(_)
-        | Message::RecentReads(_)
-        | Message::PathProbe(_)
-        | Message::KeepJournal(_)
-        | Message::NoRoom(_)
-        | Message::OutboxReport(_)
-        | Message::HandOverOutbox(_)
-        | Message::Namespaces(_)
-        | Message::Refill(_)
-        | Message::SampledAccesses(_)
-        | Message::Inspect(_)
-        | Message::ReadLease(_)
-        | Message::RevokeReadLease(_)
-        | Message::Invalidate(_)
-        | Message::Inspected(_) => 0,
-    }
-}
-
-/// Checks that any bytes are either refused or decoded, and that the decoded message owns bounded
-/// memory.
-fn check_decoding(bytes: &[u8]) {
-    if let Ok(message) = Message::decode(bytes) {
-        let elements = 2 * (bytes.len() + 16) * size_of::<Option<ReplicaItem<'_>>>();
-        assert!(
-            heap_bytes(&message) <= elements,
-            "{} of {} bytes",
-            heap_bytes(&message),
-            bytes.len()
-        );
-        assert!(
-            heap_bytes(&message) <= 2 * REPLICATE_ITEMS_MAX * size_of::<Option<ReplicaItem<'_>>>()
-        );
-        let again = body(&message);
-        assert_eq!(Message::decode(&again), Ok(message), "{}", bytes.escape_ascii());
-    }
-    let mut frames = Frames::new(64 << 10);
-    frames.push(bytes);
-    while let Ok(Some(_)) = frames.next_frame() {}
-    assert!(frames.bytes_held() <= (8 << 10).max(4 * bytes.len()));
-}
-
-/// A generator whose whole state is its seed, so that every failure can be repeated.
-struct Mutator(SplitMix64);
-
-impl Mutator {
-    fn below(&mut self, limit: usize) -> usize {
-        self.0.random_range(0..limit.max(1))
-    }
-
-    fn mutated(&mut self, corpus: &[Vec<u8>]) -> Vec<u8> {
-        let mut bytes = corpus[self.below(corpus.len())].clone();
-        for _ in 0..=self.below(4) {
-            let at = self.below(bytes.len());
-            match self.below(5) {
-                0 => bytes.truncate(at),
-                1 => bytes.insert(at, self.below(256) as u8),
-                2 => bytes.splice(at.., corpus[self.below(corpus.len())].clone()).for_each(drop),
-                3 => bytes.splice(at..at, [253, 255, 255, 255, 255]).for_each(drop),
-                _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte = self.0.random()),
-            }
-        }
-        bytes
-    }
-}
-
-/// `FUZZ_SECONDS` sets how long to run, `FUZZ_SEED` where to start.
-#[test]
-fn fuzzed_messages_are_rejected_or_decoded() {
-    let number = |name: &str, fallback: u64| {
-        std::env::var(name).map_or(fallback, |text| text.parse().expect("a number"))
-    };
-    let corpus: Vec<Vec<u8>> = all_golden().map(|(message, _)| body(&message)).collect();
-    let time = Duration::from_secs(number("FUZZ_SECONDS", 1));
-    let started = Instant::now();
-    let first = number("FUZZ_SEED", 1);
-    let mut seed = first;
-    while started.elapsed() < time {
-        let bytes = Mutator(SplitMix64::seed_from_u64(seed)).mutated(&corpus);
-        let outcome = std::panic::catch_unwind(|| check_decoding(&bytes));
-        assert!(outcome.is_ok(), "FUZZ_SEED={seed}: {}", bytes.escape_ascii());
-        seed += 1;
-    }
-    println!("{} inputs", seed - first);
-}
-
 /// Some bytes, with a few bits and a number that belong to them.
 type Text = (Vec<u8>, u8, u64);
 
@@ -701,17 +591,5 @@ proptest! {
             }
         }
         prop_assert_eq!(seen, bodies);
-    }
-
-    #[test]
-    fn arbitrary_bytes_never_panic_the_hello_decoder(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = Hello::decode(&bytes);
-        bytes.splice(0..0, *b"ringcach\x01\x00\x01\x00");
-        let _ = Hello::decode(&bytes);
-    }
-
-    #[test]
-    fn arbitrary_bytes_are_rejected_or_fully_decoded(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-        check_decoding(&bytes);
     }
 }

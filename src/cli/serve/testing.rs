@@ -1,0 +1,24 @@
+//! Reads a config file without starting a node, for the fuzzer.
+
+use super::config::ServePlan;
+use ringcached_node::Settings;
+use ringcached_report::OptionReport;
+use ringcached_terminal::CliError;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+/// The settings of a node with this file, and its tables as `config show` prints them.
+///
+/// # Errors
+/// If a node would refuse the file, or might have to look up a host name in it.
+pub fn read_config(file: &Path) -> Result<(Settings, Vec<OptionReport>), CliError> {
+    let args = crate::node_options(&["ringcached".into(), "--config".into(), file.into()])?;
+    let tables = args.sources.file.table_settings();
+    let ports = tables.iter().filter(|setting| setting.name.rsplit('.').next() == Some("port"));
+    let of_namespaces = ports.flat_map(|port| &port.values).filter(|port| port.contains(':'));
+    let is_numeric = |at: &String| at.parse::<IpAddr>().is_ok() || at.parse::<SocketAddr>().is_ok();
+    if !args.listen.iter().chain(of_namespaces).all(is_numeric) {
+        return Err(CliError::usage("an address is not numeric"));
+    }
+    Ok((ServePlan::new(&args)?.config.settings, tables))
+}

@@ -1,0 +1,60 @@
+//! Warm files in memory, for the fuzzer.
+
+use super::format::{ChecksumSeeds, ChunkHead, FileHeader, FileOrigin, HEADER_BYTES};
+use super::read::{Requirements, read};
+use super::write::{WarmContents, write};
+use ringcached_cluster::epochs::EpochReport;
+use ringcached_protocol::item::Timestamp;
+use ringcached_store::Store;
+use ringcached_wire::SavedOutbox;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Reads a file into a store whose keys are hashed with `seed`, as the node that wrote it would.
+/// Returns none if the file is refused.
+#[must_use]
+pub fn read_warm_file(
+    file: &[u8],
+    store: &Store,
+    seed: u64,
+    now: Timestamp,
+) -> Option<(Option<EpochReport>, Option<SavedOutbox>)> {
+    let origin = FileHeader::read(&file[..file.len().min(HEADER_BYTES)]).ok()?.origin;
+    let wanted = Requirements { origin, joins: false, seed, now };
+    let read_in = read(file, file.len() as u64, &wanted, store).ok()?;
+    Some((read_in.epochs, read_in.outbox))
+}
+
+/// The file that a node of a cluster would write.
+#[must_use]
+pub fn write_warm_file(
+    store: &Store,
+    epochs: Option<&EpochReport>,
+    outbox: Option<&SavedOutbox>,
+    now: Timestamp,
+) -> Vec<u8> {
+    let origin = FileOrigin { cluster: Some(1), node: None };
+    let floor = store.flushes().flush_floor(now);
+    let header = FileHeader { origin, written: now, floor, flush_at: None };
+    let contents = WarmContents { store, outbox, epochs };
+    let mut file = Vec::new();
+    // Writing to memory does not fail.
+    let _ = write(contents, &header, now, now, |_| true, || false, &mut file);
+    file
+}
+
+/// Makes the checksums of a file match its content, as far as it has a header and whole chunks.
+pub fn repair_checksums(file: &mut [u8]) {
+    let Some((header, mut rest)) = file.split_at_mut_checked(HEADER_BYTES) else { return };
+    let (fields, sum) = header.split_at_mut(HEADER_BYTES - size_of::<u64>());
+    sum.copy_from_slice(&xxh3_64(fields).to_le_bytes());
+    let Ok(header) = FileHeader::read(header) else { return };
+    let mut seeds = ChecksumSeeds::of(&header);
+    while let Some((head, after)) = rest.split_first_chunk_mut() {
+        let ChunkHead { bytes, items, .. } = ChunkHead::read(head);
+        let Some((body, after)) = after.split_at_mut_checked(bytes as usize) else { return };
+        let mut sum = seeds.next(bytes, items);
+        sum.update(body);
+        *head = ChunkHead { bytes, items, sum: sum.digest() }.bytes();
+        rest = after;
+    }
+}

@@ -1,0 +1,133 @@
+//! A node without sockets or threads, which is small enough to build anew for each input.
+
+use ringcached_client::ClientBuilder;
+use ringcached_cluster::epochs::EpochReport;
+use ringcached_cluster::{ClusterView, NodeInfo, NodeState, Seeds};
+use ringcached_control::{Controller, ControllerConfig, DiscoveryScope};
+use ringcached_gossip::GossipConfig;
+use ringcached_node::testing::{NodeHost, NodeParts};
+use ringcached_node::{Remote, RemoteKind, RemotesConfig, Settings};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::SharedView;
+use ringcached_replication::testing::{self, START_MS, clock_at};
+use ringcached_ring::{Layout, Node, NodeId, Ring};
+use ringcached_store::{FullWalk, Store, StoreConfig};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+pub(crate) const START: Timestamp = Timestamp::from_unix_ms(START_MS);
+
+const MEMORY_BYTES: u64 = 8 << 20;
+const ITEM_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct SmallNode {
+    pub(crate) parts: NodeParts,
+    clock_ms: Arc<AtomicU64>,
+}
+
+impl SmallNode {
+    pub(crate) fn new(id: NodeId, settings: Settings, store: Store, host: &NodeHost) -> Self {
+        let settings = Settings {
+            threads: 1,
+            memory_bytes: MEMORY_BYTES,
+            item_bytes_max: ITEM_BYTES_MAX,
+            layout: layout(),
+            ..settings
+        };
+        let ring = Ring::new(&layout(), &[Node::new(id)]).unwrap();
+        let view = SharedView::new(ClusterView::settled(&ring));
+        let clock_ms = Arc::new(AtomicU64::new(START_MS));
+        let wall = clock_at(&clock_ms);
+        let steady = clock_at(&clock_ms);
+        let clock = clock_at(&clock_ms)
+            .with_wall_ms(move || wall.now().unix_ms())
+            .with_elapsed(move || steady.now().since(START));
+        Self { parts: NodeParts::new(id, settings, store, view, clock, host), clock_ms }
+    }
+
+    pub(crate) fn now(&self) -> Timestamp {
+        self.parts.replication.clock.now()
+    }
+
+    pub(crate) fn advance(&self, time: Duration) {
+        self.clock_ms.fetch_add(time.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Gives the node an outbox, which nothing empties.
+    pub(crate) fn add_remote(&self) {
+        let fleet = Remote {
+            name: "old".to_owned(),
+            servers: vec!["old:1".to_owned()],
+            access: ClientBuilder::default(),
+            kind: RemoteKind::Fleet { read_through: None },
+        };
+        let config = RemotesConfig { remotes: vec![fleet], ..RemotesConfig::default() };
+        self.parts.replication.remotes.configure(&config, self.now());
+    }
+
+    /// A controller that forms a cluster with `seeds`.
+    pub(crate) fn controller(&self, seeds: &[NodeId], saved: Option<EpochReport>) -> Controller {
+        let addresses = seeds.iter().copied().map(address).collect();
+        let gossip = GossipConfig::lan();
+        let config = ControllerConfig {
+            layout: layout(),
+            grace: Duration::from_secs(60),
+            seeds: Seeds { addresses, ..Seeds::default() },
+            bootstrap_wait_all_met: Duration::ZERO,
+            bootstrap_wait_most_met: Duration::ZERO,
+            rediscovery_period: gossip.search_alone_period,
+            detection_time: gossip.detection_time(),
+            discovery: DiscoveryScope::default(),
+            min_nodes_for_writes: 0,
+        };
+        let info = NodeInfo { state: NodeState::Joining, ..info(self.parts.replication.me) };
+        self.parts.controller(config, info, saved, 0)
+    }
+}
+
+pub(crate) fn layout() -> Layout {
+    Layout { slot_bits: 8, vnodes: 4, ..Layout::default() }
+}
+
+pub(crate) fn address(node: NodeId) -> SocketAddr {
+    ([127, 0, 0, 1], node.0 as u16).into()
+}
+
+pub(crate) fn info(node: NodeId) -> NodeInfo {
+    NodeInfo { peer: address(node), ..testing::info(node) }
+}
+
+pub(crate) fn empty_store(node: NodeId) -> Store {
+    let config = StoreConfig {
+        memory: MEMORY_BYTES,
+        item_bytes_max: ITEM_BYTES_MAX,
+        seed: layout().seed,
+        slot_bits: layout().slot_bits,
+        node: node.0,
+        evicts: true,
+        threads: 1,
+    };
+    Store::new(&config, START)
+}
+
+/// The metadata and the value of each key.
+pub(crate) type Items = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
+
+pub(crate) fn items(store: &Store, now: Timestamp) -> Items {
+    let mut items = Items::new();
+    let mut walk = FullWalk::default();
+    while store.walk_all(&mut walk, now, |key, found| {
+        if !found.is_tombstone() {
+            let meta = found.meta();
+            let meta = format!("{:?}", (meta.flags, meta.cas, meta.expiry, meta.recache));
+            let mut value = Vec::new();
+            found.append_value(&mut value);
+            items.insert(key.bytes().to_vec(), (meta, value));
+        }
+        true
+    }) {}
+    items
+}

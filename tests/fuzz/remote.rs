@@ -1,0 +1,108 @@
+//! The replies of another region, of an old fleet, or of the source of an import.
+//!
+//! - The results do not depend on how the bytes are split.
+//! - Each key gets one result, and the values fit into the room that they were given.
+//!
+//! The first byte of an input picks the size of the pieces. The rest is read both as the replies to
+//! [`ask`]'s requests and as a dump of keys.
+
+use ringcached_client::Bytes;
+use ringcached_client::internal::{
+    ClusterRing, KeyDump, RemoteItem, RemoteServer, RingStatistics, ServerSoftware,
+};
+use ringcached_protocol::item::Key;
+use std::io::{self, Cursor, Read};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::io::{AsyncRead, ReadBuf, join, sink};
+
+/// A longer line is refused only if it arrives in pieces.
+const LINE_BYTES_MAX: usize = 4096;
+
+const ROOM_BYTES: usize = 100;
+
+/// Never reached, because the replies end first.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub(crate) fn check(input: &[u8]) {
+    let [piece, replies @ ..] = input else { return };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let [whole, split] = [usize::MAX, usize::from(piece % 16) + 1].map(|piece| {
+        let replies = Pieces { bytes: Cursor::new(replies.to_vec()), piece };
+        (runtime.block_on(ask(replies.clone())), runtime.block_on(dump(replies)))
+    });
+    if replies.len() <= LINE_BYTES_MAX {
+        assert_eq!(whole, split);
+    }
+}
+
+/// Pipelines one request of each kind, and describes the results.
+async fn ask(replies: Pieces) -> String {
+    let server = RemoteServer::over(join(replies, sink()), TIMEOUT);
+    let keys: [&[u8]; 2] = [b"a", b"b"];
+    let items = [(keys[0], RemoteItem { flags: 0, ttl: None, value: Bytes::new() })];
+    let (fetched, found, deleted, imported, has_meta, ring) = tokio::join!(
+        server.fetch(&keys, ROOM_BYTES),
+        server.contains(&keys[..1]),
+        server.delete(&keys[..1], ServerSoftware::Ringcached),
+        server.import(&items, 1),
+        server.has_meta_commands(),
+        server.command("stats ring"),
+    );
+    if let Ok(items) = &fetched {
+        assert_eq!(items.len(), keys.len());
+        assert!(items.iter().flatten().map(|item| item.value.len()).sum::<usize>() <= ROOM_BYTES);
+    }
+    let primary = ring.as_deref().ok().and_then(primary);
+    format!("{:?}", (fetched.ok(), found.ok(), deleted.ok(), imported.ok(), has_meta.ok(), primary))
+}
+
+/// The server for some key, by a reply to `stats ring`.
+fn primary(statistics: &str) -> Option<String> {
+    // The largest rings are valid, but take seconds to build.
+    let layout = RingStatistics::read(statistics).ok()?.layout;
+    if layout.check().is_ok() && (layout.slot_bits > 10 || layout.vnodes > 8) {
+        return None;
+    }
+    let ring = ClusterRing::read(statistics).ok()?;
+    Some(ring.servers().nth(ring.primary(b"a")?).unwrap().to_owned())
+}
+
+async fn dump(replies: Pieces) -> Vec<Vec<u8>> {
+    let mut keys = Vec::new();
+    if let Ok(mut dump) = KeyDump::over(join(replies, sink()), TIMEOUT).await {
+        while let Ok(Some(dumped)) = dump.next_key().await {
+            Key::new(&dumped.key).unwrap();
+            keys.push(dumped.key);
+        }
+    }
+    keys
+}
+
+/// A stream that gives at most `piece` bytes to each read.
+#[derive(Clone)]
+struct Pieces {
+    bytes: Cursor<Vec<u8>>,
+    piece: usize,
+}
+
+impl AsyncRead for Pieces {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let room = buffer.initialize_unfilled_to(self.piece.min(buffer.remaining()));
+        let len = self.bytes.read(room)?;
+        buffer.advance(len);
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test]
+async fn the_corpus_answers_every_request() {
+    let bytes = Cursor::new(include_bytes!("corpus/remote/replies")[1..].to_vec());
+    let results = ask(Pieces { bytes, piece: 1 }).await;
+    assert!(results.contains("cache:11211"), "{results}");
+}

@@ -1,0 +1,57 @@
+//! The warm file, from its bytes to a node that starts with it.
+//!
+//! - If a node accepts a file, the one that it writes next is accepted too, and adds or changes no item.
+//! - No file keeps a node from reading its own writes.
+//!
+//! An input is a file whose checksums may be wrong, since no fuzzer could guess them.
+
+use crate::connection::Connection;
+use crate::node::{START, SmallNode, empty_store, items, layout};
+use crate::script::TICK;
+use ringcached_node::Settings;
+use ringcached_node::testing::{NodeHost, read_warm_file, repair_checksums, write_warm_file};
+use ringcached_ring::NodeId;
+
+const ME: NodeId = NodeId(1);
+
+pub(crate) fn check(input: &[u8]) {
+    restart(input);
+}
+
+/// Returns the number of items after two restarts, or none if the file is refused.
+fn restart(input: &[u8]) -> Option<usize> {
+    let mut file = input.to_vec();
+    repair_checksums(&mut file);
+    let store = empty_store(ME);
+    let (epochs, outbox) = read_warm_file(&file, &store, layout().seed, START)?;
+
+    let next_file = write_warm_file(&store, epochs.as_ref(), outbox.as_ref(), START);
+    let next_store = empty_store(ME);
+    let saved = read_warm_file(&next_file, &next_store, layout().seed, START);
+    assert_eq!(saved, Some((epochs.clone(), outbox.clone())));
+    let before = items(&store, START);
+    let after = items(&next_store, START);
+    // Namespaces may leave no room for an item, or shorten its life.
+    assert!(after.iter().all(|(key, (_, value))| before[key].1 == *value));
+
+    let node = SmallNode::new(ME, Settings::default(), store, &NodeHost::default());
+    if let Some(outbox) = outbox {
+        node.parts.replication.remotes.restore(outbox);
+    }
+    node.add_remote();
+    let mut client = Connection::open(&node);
+    if client.ask("set k 0 0 3\r\nnew\r\n") == "STORED\r\n" {
+        assert_eq!(client.ask("mg k v\r\n"), "VA 3\r\nnew\r\n");
+    }
+    let mut controller = node.controller(&[ME], epochs);
+    for _ in 0..3 {
+        node.advance(TICK);
+        controller.handle_tick(node.now()).unwrap();
+    }
+    Some(after.len())
+}
+
+#[test]
+fn the_corpus_has_the_current_format() {
+    assert_eq!(restart(include_bytes!("corpus/warm_file/every-chunk")), Some(2));
+}
