@@ -26,6 +26,17 @@ curl() { run curl "$@"; }
 openssl() { run openssl "$@"; }
 sudo() { "$@"; }
 
+# Does what the package's unit does; tests/deploy has the real systemd. The machines share a file
+# system, so each gets a warm file of its own.
+systemctl() {
+    case $* in
+    'enable --now --no-block ringcached') ;;
+    'restart ringcached') signal_all TERM "$current_machine" ;;
+    *) fail "the sandbox cannot run: systemctl $*" ;;
+    esac
+    ringcached --config $CONFIG --warm-file "/var/lib/ringcached/$current_machine"
+}
+
 # Fails if the node replies with an error, which nc itself would not notice.
 nc() { run nc "$@" | awk '{ print } /ERROR/ { failed = 1 } END { exit failed }'; }
 
@@ -37,7 +48,7 @@ on() { current_machine=$1; }
 # expect_status CODE: the exit code that `ringcached status` must have from now on.
 expect_status() { expected_status=$1; }
 
-# start_node NUMBER [FLAG...]: one of the three nodes of Getting started.
+# start_node NUMBER [FLAG...]: one of three nodes without TLS or users.
 start_node() {
     local current_machine=10.0.0.$1
     [[ -e /etc/ringcached/secret ]] || (umask 077 && command ringcached secret new >/etc/ringcached/secret)
@@ -94,6 +105,15 @@ expect_keys() {
     local hits
     hits=$({ printf 'get key-%d\r\n' $(seq $SAMPLE_KEYS) && printf 'quit\r\n'; } | nc 127.0.0.1 11211 | grep -c ^VALUE || true)
     ((hits == ${1-$SAMPLE_KEYS})) || fail "$hits of $SAMPLE_KEYS keys are there"
+}
+
+# expect_greeting ADDRESS...: each of these nodes serves the tutorial's item, but only after a login.
+expect_greeting() {
+    local current_machine get=(ringcached get greeting --server 127.0.0.1:11211 --tls --ca cluster/cert.pem)
+    for current_machine in "$@"; do
+        prints '^hello$' "${get[@]}" --user app --password-file password
+        if "${get[@]}"; then fail "$current_machine asks for no password"; fi
+    done
 }
 
 # prints PATTERN COMMAND...: whether the output matches, whatever the exit code.
