@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from harness import Failed, note
-from harness.script import built_program
+from harness.script import built_program, markdown_table
 
 MIB = 1 << 20
 RUN_TIMEOUT_S = 900
@@ -105,6 +105,26 @@ def replace_figures(page, script, figures):
     if count != 1:
         raise Failed(f"{page} does not say where the figures of {script} go")
     page.write_text(text)
+
+
+def conditions(rivals):
+    """The sentence below published figures."""
+    names = ", ".join(f"{rival.name} {version(rival.program)}" for rival in rivals)
+    against = f" against {' and '.join(names.rsplit(', ', 1))}" if names else ""
+    return f"Measured on {time.strftime('%Y-%m-%d')}{against}, on {machine()}."
+
+
+def require_current(rivals):
+    """Keeps figures against the old versions that distributions ship out of the docs."""
+    for rival in rivals:
+        found = version(rival.program)
+        if tuple(map(int, found.split("."))) < rival.version_min:
+            wanted = ".".join(map(str, rival.version_min))
+            raise Failed(f"--write needs {rival.name} {wanted} or later, but the PATH has {found}")
+
+
+def captioned_table(caption, columns, rows):
+    return f"{caption}:\n\n{markdown_table(columns, rows)}"
 
 
 def spread(values, digits=2):

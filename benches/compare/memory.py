@@ -4,12 +4,12 @@ import resource
 import time
 from contextlib import contextmanager
 
-from harness import Client, Failed, note, table
+from harness import Client, Failed, note
 from harness.script import TIMEOUT_S
-from measure import MIB, pinned, spread
-from sides import Memcached, Redis, Ringcached, Testbed
+from measure import MIB, captioned_table, pinned, spread
+from sides import Memcached, Redis, Ringcached, Testbed, Valkey
 
-KINDS = [Ringcached, Memcached, Redis]
+KINDS = [Ringcached, Memcached, Valkey, Redis]
 NAMES = [kind.name for kind in KINDS]
 KEY_BYTES = 16
 ITEM_BYTES = [32, 100, 1024]
@@ -52,7 +52,7 @@ def compare_overhead(options):
             [f"{value_bytes} B", *(f"{size:.1f}" for size in sizes.values()), f"{ratio:.2f}"]
         )
     title = f"Overhead per item in bytes, {items:,} items with keys of {KEY_BYTES} bytes"
-    table(title, ["values", *NAMES, "ratio to memcached"], rows)
+    return captioned_table(title, ["values", *NAMES, "ratio to memcached"], rows)
 
 
 def overhead(options, kind, items, value_bytes):
@@ -81,10 +81,10 @@ def compare_hits(options):
     def cell(kind, load):
         with fresh(options, kind, limits[kind]) as side:
             run = side.run(data, reads, load)
-        return f"{run['hit_ratio_without_scan']:.4f} at {run['server_rss_bytes'] / MIB:.0f} MiB"
+        return f"{run['hit_ratio_without_scan']:.1%} at {run['server_rss_bytes'] / MIB:.0f} MiB"
 
     loads = HIT_LOADS[-1:] if options.quick else HIT_LOADS
-    table(
+    return captioned_table(
         f"Hit ratio, cache-aside, {keys:,} keys of 100 bytes, at equal RSS (scanned keys not counted)",
         ["load", *(f"{kind.name}, limit {limits[kind]:.0f} MB" for kind in KINDS)],
         [[name, *(cell(kind, load) for kind in KINDS)] for name, load in loads],
@@ -121,7 +121,7 @@ def compare_fill(options):
 
     limits = [64] if options.quick else [64, 128, 1024]
     servers = [(kind, memory_mb) for memory_mb in limits for kind in (Ringcached, Memcached)]
-    table(
+    return captioned_table(
         "Share of -m that values take at the first eviction, and RSS / -m",
         ["bytes", *(f"{kind.name} -m {memory_mb}" for kind, memory_mb in servers)],
         [[f"{size:,}", *(cell(*server, size) for server in servers)] for size in FILL_BYTES],
@@ -167,7 +167,11 @@ def compare_churn(options):
         [f"{rss / (memory_mb * MIB):.3f}" for rss in rss_after_each_phase(kind)] for kind in KINDS
     ]
     rows = zip([*CHURN_PHASES, "peak of all"], *columns, strict=True)
-    table(f"RSS / -m {memory_mb} after each phase of value sizes", ["bytes", *NAMES], rows)
+    return captioned_table(
+        f"RSS as a multiple of `-m {memory_mb}`, after each phase of value sizes",
+        ["bytes", *NAMES],
+        rows,
+    )
 
 
 def compare_idle(options):
@@ -185,7 +189,7 @@ def compare_idle(options):
         rss_max = max(with_idle["server_rss_bytes"] for _, with_idle in runs)
         p99 = spread([with_idle["p99_us"] / baseline["p99_us"] for baseline, with_idle in runs])
         rows.append([kind.name, f"{rss_max / MIB:.1f} MiB", f"{(after - before) / idle:.0f}", p99])
-    table(
+    return captioned_table(
         f"{idle:,} idle connections",
         ["server", "RSS", "bytes each", "p99 of 16 active, with / without idle"],
         rows,

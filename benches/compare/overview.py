@@ -5,12 +5,11 @@ full and evicting, items have a TTL, and keys follow a Zipf distribution.
 """
 
 import dataclasses
-import time
 
 import bar_chart
 from harness import ROOT, network
 from harness.script import markdown_table
-from measure import MIB, machine, replace_figures, spread, version
+from measure import MIB, conditions, replace_figures, spread
 from rounds import CPU, Contender, Data, Row, Suite
 from sides import (
     SHARDS,
@@ -22,6 +21,7 @@ from sides import (
     sharded_ringcached,
 )
 
+RIVALS = [Memcached, Valkey, Redis]
 KEY_BYTES = 24
 SMALL_BYTES = 100
 # There are this many keys for each one that fits, so that writes keep evicting.
@@ -89,17 +89,12 @@ def compare(options):
 
     single = measure(ONE_SERVER, quick_data=SMALL)
     cluster = measure(THREE_SERVERS, quick_data=MEDIUM)
-    pages = {
-        "README.md": [single_summary(single), cluster_summary(cluster)],
-        "docs/benchmarks.md": [details("One node", single), details("Three nodes", cluster)],
-    }
-    for page, tables in pages.items():
-        text = "\n\n".join([*tables, conditions()])
-        print(f"\n{text}")
-        if options.write:
-            replace_figures(ROOT / page, "servers.py", text)
+    summary = f"{single_summary(single)}\n\n{cluster_summary(cluster)}"
+    print(f"\n{summary}")
     if options.write:
+        replace_figures(ROOT / "README.md", "servers.py", f"{summary}\n\n{conditions(RIVALS)}")
         (ROOT / "docs/pictures/comparison.svg").write_text(chart(single, cluster))
+    return f"{details('One node', single)}\n\n{details('Three nodes', cluster)}"
 
 
 def cpu_cells(outcome):
@@ -141,11 +136,6 @@ def details(title, outcomes):
     return markdown_table(
         [title, *(f"CPU vs. {peer}" for peer in peers), "hit ratios, %"], map(cells, outcomes)
     )
-
-
-def conditions():
-    *others, last = (f"{kind.name} {version(kind.program)}" for kind in (Memcached, Valkey, Redis))
-    return f"Measured on {time.strftime('%Y-%m-%d')} against {', '.join(others)} and {last}, on {machine()}."
 
 
 def chart(single, cluster):

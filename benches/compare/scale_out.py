@@ -194,6 +194,8 @@ def arguments():
 def main():
     options = arguments()
     script.require_installed(*(kind.program for kind in RIVALS))
+    if options.write:
+        measure.require_current(RIVALS)
     network.isolate()
     hosts = network.create_hosts(max(options.sizes))
     outcomes = {size: compare(options, hosts[:size]) for size in options.sizes}

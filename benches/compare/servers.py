@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Compares ringcached with other servers, under the same load from `ringcached-bench load`.
 
-    benches/compare/servers.py --only overview --write   # updates the README, in six minutes
-    benches/compare/servers.py --quick                   # only to see that everything works
+    benches/compare/servers.py --write   # updates the README and docs/benchmarks.md
+    benches/compare/servers.py --quick   # only to see that everything works
 
 overview    One node against memcached, Valkey and Redis, and three against sharded memcached, with
             full memory and packets of 1,500 bytes. Needs root or user namespaces.
-cpu         One node against memcached and Redis: CPU time, throughput and latency.
+cpu         One node against memcached, Valkey and Redis: CPU time, throughput and latency.
 cluster     Three nodes against Redis Cluster, and against twemproxy in front of memcached.
 forwarding  The latency of a forwarded read against a local one.
 memory      The overhead per item, in a server with room to spare.
@@ -27,25 +27,27 @@ import measure
 import memory
 import overview
 import speed
-from harness import network, script
+from harness import ROOT, network, script
 from sides import Memcached, Redis, Twemproxy, Valkey
 
 
 class Comparison(NamedTuple):
+    # Returns its tables, as Markdown.
     run: Callable
     rivals: list
+    is_published: bool = True
 
 
 COMPARISONS = {
-    "overview": Comparison(overview.compare, [Memcached, Valkey, Redis]),
-    "cpu": Comparison(speed.compare_servers, [Memcached, Redis]),
+    "overview": Comparison(overview.compare, overview.RIVALS),
+    "cpu": Comparison(speed.compare_servers, [Memcached, Valkey, Redis]),
     "cluster": Comparison(speed.compare_clusters, [Memcached, Redis, Twemproxy]),
     "forwarding": Comparison(speed.compare_forwarding, []),
-    "memory": Comparison(memory.compare_overhead, [Memcached, Redis]),
-    "hits": Comparison(memory.compare_hits, [Memcached, Redis]),
-    "fill": Comparison(memory.compare_fill, [Memcached]),
-    "churn": Comparison(memory.compare_churn, [Memcached, Redis]),
-    "idle": Comparison(memory.compare_idle, [Memcached, Redis]),
+    "memory": Comparison(memory.compare_overhead, [Memcached, Valkey, Redis]),
+    "hits": Comparison(memory.compare_hits, [Memcached, Valkey, Redis]),
+    "fill": Comparison(memory.compare_fill, [Memcached], is_published=False),
+    "churn": Comparison(memory.compare_churn, [Memcached, Valkey, Redis]),
+    "idle": Comparison(memory.compare_idle, [Memcached, Valkey, Redis]),
 }
 
 
@@ -74,7 +76,7 @@ def arguments():
         "--quick", action="store_true", help="one short round; the numbers are not reliable"
     )
     purpose.add_argument(
-        "--write", action="store_true", help="put the overview into the README and the docs"
+        "--write", action="store_true", help="put the results into the README and the docs"
     )
     options = parser.parse_args()
     options.load = options.load or measure.load_generator(options.ringcached)
@@ -86,14 +88,20 @@ def arguments():
 
 def main():
     options = arguments()
-    comparisons = [COMPARISONS[name] for name in options.only]
-    rivals = sorted({rival.program for comparison in comparisons for rival in comparison.rivals})
-    script.require_installed(*rivals)
+    rivals = {rival for name in options.only for rival in COMPARISONS[name].rivals}
+    programs = sorted(rival.program for rival in rivals)
+    script.require_installed(*programs)
+    if options.write:
+        measure.require_current(rivals)
     if "overview" in options.only:
         network.isolate()
-    measure.print_conditions(options.ringcached, *rivals)
-    for comparison in comparisons:
-        comparison.run(options)
+    measure.print_conditions(options.ringcached, *programs)
+    for name in options.only:
+        comparison = COMPARISONS[name]
+        text = f"{comparison.run(options)}\n\n{measure.conditions(comparison.rivals)}"
+        print(f"\n{text}", flush=True)
+        if options.write and comparison.is_published:
+            measure.replace_figures(ROOT / "docs/benchmarks.md", f"servers.py --only {name}", text)
 
 
 if __name__ == "__main__":

@@ -94,6 +94,7 @@ class Ringcached(Server):
 class Memcached(Server):
     name = "memcached"
     program = "memcached"
+    version_min = (1, 6, 45)
 
     @classmethod
     def start(cls, testbed):
@@ -106,6 +107,7 @@ class Memcached(Server):
 class Redis(Server):
     name = "Redis"
     program = "redis-server"
+    version_min = (8, 8)
     cli = "redis-cli"
     load_options = "--protocol redis"
 
@@ -157,12 +159,14 @@ class Redis(Server):
 class Valkey(Redis):
     name = "Valkey"
     program = "valkey-server"
+    version_min = (9, 1)
     cli = "valkey-cli"
 
 
 class Twemproxy(Server):
     name = "twemproxy"
     program = "nutcracker"
+    version_min = (0, 5)
 
     @classmethod
     def start(cls, testbed, backends):

@@ -2,10 +2,17 @@
 
 from functools import partial
 
-from harness import table
-from measure import spread
+from measure import captioned_table, spread
 from rounds import CPU, Contender, Data, Row, Suite
-from sides import Memcached, Redis, Ringcached, proxied_memcached, redis_cluster, ringcached_cluster
+from sides import (
+    Memcached,
+    Redis,
+    Ringcached,
+    Valkey,
+    proxied_memcached,
+    redis_cluster,
+    ringcached_cluster,
+)
 
 LATENCIES = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us"}
 SMALL = Data("--keys 100k")
@@ -15,7 +22,7 @@ SET = "--reads 0%"
 MULTIGET = f"{GET} --multiget 100"
 PIPELINE = "--pipeline 16"
 
-SERVERS = [Contender(kind.name, kind.alone) for kind in (Ringcached, Memcached, Redis)]
+SERVERS = [Contender(kind.name, kind.alone) for kind in (Ringcached, Memcached, Valkey, Redis)]
 SERVER_ROWS = [
     Row("90/10, no pipeline", SMALL, SERVERS),
     Row("get pipelined 16", SMALL, SERVERS, f"{GET} {PIPELINE}"),
@@ -76,12 +83,11 @@ FORWARDING = Suite(
 
 
 def compare_servers(options):
-    for suite in ONE_CORE, TWO_CORES:
-        print_ratios(suite.title, suite.measure(options))
+    return "\n\n".join(ratio_table(suite, options) for suite in (ONE_CORE, TWO_CORES))
 
 
 def compare_clusters(options):
-    print_ratios(CLUSTERS.title, CLUSTERS.measure(options))
+    return ratio_table(CLUSTERS, options)
 
 
 def compare_forwarding(options):
@@ -94,29 +100,29 @@ def compare_forwarding(options):
         ]
         for name, figure in LATENCIES.items()
     ]
-    table(FORWARDING.title, ["", " / ".join(outcome.runs), "difference"], rows)
+    return captioned_table(FORWARDING.title, ["", " / ".join(outcome.runs), "difference"], rows)
 
 
-def print_ratios(title, outcomes):
-    ratios = {"CPU": CPU, "throughput": "ops_per_s", "p50": "p50_us", "p99": "p99_us"}
-    columns = [
-        "load",
-        "sides",
-        "CPU µs",
-        *(f"{name} ratio" for name in ratios),
-        *(f"{name} µs" for name in LATENCIES),
-    ]
+def ratio_table(suite, options):
+    outcomes = suite.measure(options)
+    lineups = {" / ".join(outcome.runs) for outcome in outcomes}
+    is_uniform = len(lineups) == 1
     rows = [
         [
-            outcome.row.name,
-            " / ".join(outcome.runs),
+            outcome.row.name + ("" if is_uniform else f": {' / '.join(outcome.runs)}"),
             medians(outcome, CPU, digits=2),
-            *(spread(outcome.ratios(figure)) for figure in ratios.values()),
-            *(medians(outcome, figure) for figure in LATENCIES.values()),
+            spread(outcome.ratios(CPU)),
+            spread(outcome.ratios("ops_per_s")),
+            medians(outcome, "p99_us"),
         ]
         for outcome in outcomes
     ]
-    table(f"{title}; ratios are the first side over the second", columns, rows)
+    title = suite.title + (f" ({lineups.pop()})" if is_uniform else "")
+    return captioned_table(
+        f"{title}; ratios are the first side over the second",
+        ["Load", "CPU, µs", "CPU ratio", "Throughput ratio", "p99, µs"],
+        rows,
+    )
 
 
 def medians(outcome, figure, digits=0):
