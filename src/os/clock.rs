@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// The time since the machine booted, including the time that it slept.
 ///
-/// In a static program, rustix does not find the vDSO and makes a system call instead, which adds about
-/// a tenth to the cost of a request. The C library always finds it.
+/// In a static program, rustix does not find the vDSO and makes a system call instead. A profile put that
+/// at about a tenth of the cost of a request. The C library always finds it.
 #[inline]
 #[must_use]
 #[allow(unsafe_code, reason = "the standard library has no clock that counts sleep")]
