@@ -15,7 +15,7 @@ const TRIES: u32 = 8;
 
 /// A locked, empty draft, which is removed when dropped.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct DraftFile {
     path: PathBuf,
     file: File,
     /// The directory, opened at the start so that an error shows before the warm file is removed.
@@ -23,7 +23,7 @@ pub(super) struct Draft {
     is_kept: bool,
 }
 
-impl Draft {
+impl DraftFile {
     /// Creates the draft of the warm file at this path, in the same directory.
     ///
     /// # Errors
@@ -76,7 +76,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for DraftFile {
     fn drop(&mut self) {
         if !self.is_kept {
             // The next process empties a draft that is left over.

@@ -18,7 +18,7 @@ mod tests;
 pub(crate) mod write;
 
 use crate::server::cluster_config::ClusterConfig;
-use draft::{Draft, with_path, with_suffix};
+use draft::{DraftFile, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
 use ringcached_cluster::epochs::EpochReport;
@@ -50,7 +50,7 @@ pub struct WarmFile {
 pub(crate) struct WarmRestart {
     path: PathBuf,
     origin: FileOrigin,
-    draft: Draft,
+    draft: DraftFile,
 }
 
 /// The memory that a node starts with.
@@ -154,7 +154,7 @@ impl WarmRestart {
         let origin = FileOrigin { cluster: cluster.map(|_| layout_fingerprint(layout)), node };
         let joins = cluster.is_some_and(|cluster| !cluster.join.is_empty());
         let wanted = Requirements { origin, joins, seed: layout.seed, now };
-        let draft = Draft::open(&path)?;
+        let draft = DraftFile::open(&path)?;
         let started = Instant::now();
         let mut store = empty();
         let shown = path.display();
@@ -247,7 +247,7 @@ enum Disposal {
     Rename,
 }
 
-fn discard(path: &Path, disposal: Disposal, draft: &Draft) -> io::Result<()> {
+fn discard(path: &Path, disposal: Disposal, draft: &DraftFile) -> io::Result<()> {
     let result = match disposal {
         Disposal::Remove => fs::remove_file(path),
         Disposal::Rename => fs::rename(path, with_suffix(path, REFUSED)),
