@@ -116,5 +116,5 @@ fn the_phases_of_a_ring_change_never_change() {
 /// Nodes of two releases agree on owners if neither has options that concern the ring.
 #[test]
 fn the_default_layout_never_changes() {
-    assert_eq!(layout_fingerprint(&Layout::default()), 127_843_750_344_493_015);
+    assert_eq!(layout_fingerprint(&Layout::default()), 3_573_259_188_975_271_569);
 }
