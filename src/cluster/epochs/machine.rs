@@ -331,6 +331,12 @@ impl Epochs {
         self.stir();
     }
 
+    /// Whether this generation of a node was among the last [`Epochs::set_contacts`].
+    #[must_use]
+    pub fn has_contact(&self, node: NodeId, generation: u64) -> bool {
+        self.contacts.get(&node).is_some_and(|contact| contact.facts.generation == generation)
+    }
+
     /// Repeats the last report to a node, because it may have been lost with a link.
     pub fn report_again(&mut self, node: NodeId) {
         self.contacts.entry(node).and_modify(Contact::start_over);

@@ -176,8 +176,12 @@ impl EpochRecorder {
         self.has_changed = true;
     }
 
-    /// Call it before a view is published, so that no write by that view escapes the journal.
+    /// Call it before a view is published, so that no write by that view escapes the journal, and no
+    /// request goes to a node that has just returned with old values.
     pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
+        let live = known.membership().live_infos();
+        let unjudged = live.filter(|info| !self.epochs.has_contact(info.node, info.generation));
+        self.handles.trust.distrust(&unjudged.map(|info| info.node).collect::<Vec<_>>());
         let is_gone = |node| !gets_writes(node, view, known);
         self.attendance.dismiss(
             is_gone,

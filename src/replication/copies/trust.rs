@@ -183,6 +183,14 @@ impl Trust {
         self.is_bridge.store(is_bridge, Ordering::Release);
     }
 
+    /// Takes these nodes to lack some epochs, until the next [`Trust::set_peers`].
+    pub fn distrust(&self, nodes: &[NodeId]) {
+        if !nodes.is_empty() {
+            self.from_sequence.update(|peers| peers.extend(nodes.iter().map(|&node| (node, None))));
+            self.has_laggard.store(true, Ordering::Release);
+        }
+    }
+
     /// Call it after the doubts are applied.
     pub fn set_own_sequence(&self, sequence: u64) {
         self.own_sequence.store(sequence, Ordering::Release);
@@ -204,5 +212,16 @@ mod tests {
         trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into(), false);
         let admits = |(node, sequence)| trust.admits(NodeId(node), sequence);
         assert_eq!([(1, 5), (1, 4), (2, 9), (3, 9)].map(admits), [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_distrusted_node_gets_no_requests_until_it_is_judged() {
+        let trust = Trust::default();
+        let caught_up = || [1, 2].map(|node| trust.is_caught_up(NodeId(node)));
+        trust.set_peers([(NodeId(1), Some(5))].into(), false);
+        trust.distrust(&[NodeId(2)]);
+        assert_eq!(caught_up(), [true, false]);
+        trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), Some(1))].into(), false);
+        assert_eq!(caught_up(), [true, true]);
     }
 }
