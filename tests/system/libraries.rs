@@ -44,7 +44,7 @@ fn each_part_builds_only_what_it_needs() {
 #[test]
 fn the_libraries_can_be_packaged() {
     cargo(
-        "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-history --exclude ringcached-simulation",
+        "package --locked --allow-dirty --no-verify --workspace --exclude ringcached-benches --exclude ringcached-fuzz --exclude ringcached-history --exclude ringcached-simulation",
     );
     let workspace = Path::new(env!("CARGO_TARGET_TMPDIR")).join("packaged");
     let _ = fs::remove_dir_all(&workspace);
