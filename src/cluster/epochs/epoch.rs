@@ -135,7 +135,7 @@ impl EpochTerms {
 /// Slots in run-length encoding: pairs of bytes that say how many to skip and how many to take.
 ///
 /// Thousands of short runs would crowd the journals out of the log. If a bitmap is shorter, the list is
-/// [`BITMAP_MARK`] and then one bit for each slot.
+/// two zero bytes and then one bit for each slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotList(Arc<[u8]>);
 
