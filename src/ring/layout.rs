@@ -10,7 +10,7 @@ pub const VNODES_MAX: u32 = 1 << 14;
 /// Minimum slots of a ring, as a power of two.
 pub const SLOT_BITS_MIN: u8 = 8;
 
-/// Maximum slots of a ring, as a power of two. A table of 2^20 slots takes 4 or 8 MiB; in a larger
+/// Maximum slots of a ring, as a power of two. A table of 2^20 slots takes 2 to 8 MiB; in a larger
 /// one, each lookup would miss the CPU caches.
 pub const SLOT_BITS_MAX: u8 = 20;
 

@@ -155,4 +155,5 @@ impl Takers for Levelling<'_> {
 }
 
 /// When the sweep gives up. By then it has most likely offered every slot that could move.
+/// Placement depends on this number, so it must never change.
 const FUTILE_OFFERS_PER_SLOT_MAX: usize = 4;

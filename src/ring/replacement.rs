@@ -65,7 +65,7 @@ impl Search {
         None
     }
 
-    /// Zones and their nodes take turns, so that no single node gets all the slots.
+    /// Zones and their nodes take turns, so that no single node gets all the slots. Placement depends on the order.
     fn find_taker(
         &mut self,
         draft: &Draft,
