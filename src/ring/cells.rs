@@ -5,6 +5,8 @@
 //! slots takes 128 KiB.
 
 use super::owners::Owners;
+use crate::KeyHash;
+use crate::layout::SLOT_BITS_DEFAULT;
 use crate::owners::COPIES_MAX;
 use std::sync::Arc;
 
@@ -84,6 +86,18 @@ impl Cells {
         cells
     }
 
+    /// The owners of the slot that a hash selects. Nearly every cluster has the default number of
+    /// narrow cells, and with constants its lookup needs neither a variable shift nor a bounds check.
+    #[inline]
+    pub(super) fn look_up(&self, hash: KeyHash, shift: u32) -> Owners {
+        if self.narrow.len() == 1 << SLOT_BITS_DEFAULT {
+            let word = self.narrow[hash.slot(u64::BITS - u32::from(SLOT_BITS_DEFAULT))];
+            Owners::new(widen(word.into(), 8), self.copies)
+        } else {
+            self.at(hash.slot(shift))
+        }
+    }
+
     /// The owners of one slot.
     #[inline]
     pub(super) fn at(&self, slot: usize) -> Owners {
@@ -142,6 +156,20 @@ mod tests {
                 assert_eq!(found.iter().collect::<Vec<_>>(), owners, "{nodes} nodes");
                 assert_eq!(found.primary(), owners[0]);
                 assert_eq!(found.len(), owners.len());
+            }
+        }
+    }
+
+    #[test]
+    fn a_hash_selects_the_cell_of_its_top_bits_in_any_table() {
+        for (nodes, slot_bits) in [(256, 15), (256, 16), (256, 17), (257, 16)] {
+            let owners = |slot: u32| [slot % 251, slot % 241].map(|owner| owner as u16);
+            let drafts = (0..1 << slot_bits).map(|slot| SlotDraft::of(owners(slot).into_iter()));
+            let cells = Cells::new(nodes, 2, drafts);
+            let shift = u64::BITS - slot_bits;
+            for slot in 0..1 << slot_bits {
+                let hash = KeyHash(u64::from(slot) << shift | u64::MAX >> slot_bits);
+                assert_eq!(cells.look_up(hash, shift), Owners::of(owners(slot)));
             }
         }
     }

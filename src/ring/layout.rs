@@ -14,6 +14,9 @@ pub const SLOT_BITS_MIN: u8 = 8;
 /// one, each lookup would miss the CPU caches.
 pub const SLOT_BITS_MAX: u8 = 20;
 
+/// Slots of the default layout, as a power of two.
+pub(super) const SLOT_BITS_DEFAULT: u8 = 16;
+
 /// Maximum load bound above the fair share, in thousandths: ten times the fair share. A higher
 /// bound is as good as none.
 pub const BOUND_PERMILLE_MAX: u32 = 9000;
@@ -61,7 +64,13 @@ pub struct Layout {
 impl Default for Layout {
     /// The values chosen by the measurements in decision 2.
     fn default() -> Self {
-        Self { seed: 0, slot_bits: 16, vnodes: 8192, bound: Bound::Permille(12), copies: 2 }
+        Self {
+            seed: 0,
+            slot_bits: SLOT_BITS_DEFAULT,
+            vnodes: 8192,
+            bound: Bound::Permille(12),
+            copies: 2,
+        }
     }
 }
 

@@ -41,7 +41,7 @@ impl Table {
     #[inline]
     #[must_use]
     pub fn owners(&self, hash: KeyHash) -> Owners {
-        self.cells.at(hash.slot(self.shift))
+        self.cells.look_up(hash, self.shift)
     }
 
     /// The slot of the key with this hash: its top bits.

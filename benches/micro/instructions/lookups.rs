@@ -13,8 +13,9 @@ const KEY_BYTES: usize = 16;
 
 pub(crate) fn run() {
     let nodes: Vec<Node> = (0..100).map(|id| Node::new(NodeId(id))).collect();
-    let layout = Layout { seed: 7, copies: 3, ..Layout::default() };
+    let layout = Layout { seed: 7, ..Layout::default() };
     let ring = Ring::new(&layout, &nodes).expect("within the limits");
+    let triple = Ring::new(&Layout { copies: 3, ..layout }, &nodes).expect("within the limits");
     let mut random = SplitMix64::seed_from_u64(1);
     let bytes: Vec<u8> = (0..LOOKUPS * KEY_BYTES).map(|_| random.next_u64() as u8).collect();
     let keys: Vec<&[u8]> = bytes.chunks(KEY_BYTES).collect();
@@ -22,7 +23,8 @@ pub(crate) fn run() {
 
     each("hash_only", &keys, |key| ring.hash(key));
     each("primary", &keys, |key| ring.owners_of(key).primary());
-    each("owners3", &keys, |key| ring.owners_of(key).iter().map(u32::from).sum::<u32>());
+    each("owners2", &keys, |key| ring.owners_of(key).iter().map(u32::from).sum::<u32>());
+    each("owners3", &keys, |key| triple.owners_of(key).iter().map(u32::from).sum::<u32>());
     each("view", &keys, |key| {
         let view = reader.view();
         view.read_owners(view.hash(key)).primary()
