@@ -54,7 +54,7 @@ pub(super) struct Zones {
 impl Zones {
     pub(super) fn new(nodes: &[Node]) -> Self {
         let mut numbers: BTreeMap<ZoneId, u16> = nodes.iter().map(|node| (node.zone, 0)).collect();
-        for (number, zone) in (0..).zip(numbers.values_mut()) {
+        for (zone, number) in numbers.values_mut().zip(0..) {
             *zone = number;
         }
         let of_node: Vec<u16> = nodes.iter().map(|node| numbers[&node.zone]).collect();
