@@ -51,7 +51,7 @@ pub(crate) struct ScaleArgs {
     /// Write SVG charts to this folder
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
-    /// Exit with 1 unless every row meets a condition such as 'moved<=1.05' (repeatable)
+    /// Exit with 1 unless every row meets a condition such as 'moved<=1.2' (repeatable)
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     check: Vec<Check>,
     /// Output format

@@ -37,7 +37,7 @@ pub(crate) struct PlanArgs {
     /// Size of a value in bytes, to estimate how many bytes would move
     #[arg(long, value_name = "BYTES", value_parser = units::bytes, requires = "keys")]
     value_bytes: Option<u64>,
-    /// Exit with 1 unless this holds, such as 'moved<=1.05x' (repeatable)
+    /// Exit with 1 unless this holds, such as 'moved<=1.2x' (repeatable)
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     check: Vec<Check>,
     #[command(flatten)]
