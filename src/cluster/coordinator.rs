@@ -35,6 +35,8 @@ pub struct OwnerInput<'a> {
     pub live: &'a BTreeMap<NodeId, (u64, bool)>,
     /// The node started less than a grace period ago.
     pub started_lately: bool,
+    /// An owner is still on the ring, a whole grace period after its own has ended.
+    pub is_removal_overdue: bool,
 }
 
 impl RingState {
@@ -111,7 +113,7 @@ impl RingState {
         let joining = joining.chain(added).map(NodeInfo::ring_node);
         // A node that started after another one went down does not know since when it is down.
         // So it waits for a full grace period before that node loses its slots.
-        let keeps_forgotten = input.started_lately || self.minority_waits(input);
+        let keeps_forgotten = input.started_lately || self.removal_waits(input);
         let staying = |node: &Node| match members.find(node.id) {
             _ if node.id == input.me.node => unless_leaving(input.me),
             None => keeps_forgotten.then_some(*node),
@@ -121,16 +123,18 @@ impl RingState {
         before.iter().filter_map(staying).chain(joining).collect()
     }
 
-    /// Whether the live nodes are no majority, and the grace period of some other owner is still running.
-    /// If they began to remove an owner now, they would split off for good.
-    fn minority_waits(&self, input: &OwnerInput<'_>) -> bool {
+    /// Whether dead owners stay on the ring because another owner is away, and may still return.
+    ///
+    /// A removal would give that owner slots that it cannot fill, and take some whose newest values
+    /// only it has. A majority stops waiting in the end. A minority would split off for good.
+    fn removal_waits(&self, input: &OwnerInput<'_>) -> bool {
         let member = |node| input.members.find(node).filter(|member| member.is_compatible());
         let is_alive = |node| {
             node == input.me.node
                 || member(node).is_some_and(|member| member.liveness == Liveness::Alive)
         };
         self.phase == RingPhase::Settled
-            && !self.is_majority(is_alive)
+            && !(input.is_removal_overdue && self.is_majority(is_alive))
             && self.old.iter().any(|node| member(node.id).is_some() && !is_alive(node.id))
     }
 }

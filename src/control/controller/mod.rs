@@ -177,7 +177,7 @@ impl Controller {
                 started,
             ),
             follower,
-            coordinator: Coordinator::new(started + config.grace),
+            coordinator: Coordinator::new(started, config.grace),
             leaver: Leaver::new(
                 &control.drain,
                 &control.risks,

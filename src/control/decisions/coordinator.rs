@@ -45,8 +45,10 @@ const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);
 /// What this node has sent as the coordinator, and which peers have applied it.
 #[derive(Debug, Default)]
 pub(crate) struct Coordinator {
-    /// The end of the first grace period after this process started.
-    startup_grace_ends_at: Timestamp,
+    started: Timestamp,
+    grace: Duration,
+    /// Since when the ring has had an owner whose grace period is over.
+    removal_due_at: Option<Timestamp>,
     /// The highest epoch of a coordinator that other nodes answered with, and that coordinator.
     seen: Option<(u64, NodeId)>,
     /// The epoch of this coordinator in which all owners have applied one of its phases.
@@ -96,8 +98,8 @@ enum SendState {
 type LiveNodes = BTreeMap<NodeId, (u64, bool)>;
 
 impl Coordinator {
-    pub(crate) fn new(startup_grace_ends_at: Timestamp) -> Self {
-        Self { startup_grace_ends_at, ..Self::default() }
+    pub(crate) fn new(started: Timestamp, grace: Duration) -> Self {
+        Self { started, grace, ..Self::default() }
     }
 
     /// Whether every peer has finished the last ring that this node sent, if it sent any.
@@ -180,6 +182,7 @@ impl Coordinator {
         let Some(applied) = known.rings() else { return };
         let me = known.me();
         let Some(rings) = applied.led_by(me, known.coordinator(), self.seen) else {
+            self.removal_due_at = None;
             self.reset_progress();
             if reconciler.set_overdue_nodes(Vec::new()) {
                 reconciler.publish_overview();
@@ -271,11 +274,15 @@ impl Coordinator {
         if peers.all(|(node, generation)| self.has_applied(node, generation)) {
             self.established = Some(rings.coordinator_epoch);
         }
+        let is_removal_due =
+            rings.old.iter().any(|node| node.id != me && known.members().find(node.id).is_none());
+        self.removal_due_at = is_removal_due.then(|| self.removal_due_at.unwrap_or(now));
         let owners = OwnerInput {
             me: known.info(),
             members: known.members(),
             live: &live,
-            started_lately: now < self.startup_grace_ends_at,
+            started_lately: now < self.started + self.grace,
+            is_removal_overdue: self.removal_due_at.is_some_and(|due| now >= due + self.grace),
         };
         let wanted = rings
             .wanted_owners(&owners, |node, generation| self.has_acknowledged(node, generation));

@@ -401,6 +401,8 @@ impl ModelNode {
             members: &self.members(),
             live: &live,
             started_lately: self.started_lately,
+            // The model has no clock, so any wait may be over.
+            is_removal_overdue: true,
         };
         let has_acknowledged = |node| has(self.acknowledged_by, index(node));
         let mut input = CoordinatorInput {

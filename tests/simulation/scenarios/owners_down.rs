@@ -275,3 +275,25 @@ fn a_key_deleted_while_its_owners_are_down_stays_deleted() {
         }
     }
 }
+
+#[test]
+#[ignore = "full suite"]
+fn a_series_of_deaths_delays_a_removal_by_at_most_one_grace_period() {
+    let mut world = World::new(1, &Plan { nodes: 7, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 1, "at the start");
+    let mut nodes: Vec<usize> = (0..7).collect();
+    // A new coordinator would begin to wait anew.
+    nodes.sort_by_key(|&node| {
+        (world.nodes[node].up.as_ref().unwrap().controller.info().serves_since, id(node))
+    });
+    let ring_size = |world: &World| {
+        let view = world.nodes[nodes[0]].up.as_ref().unwrap().parts.view.load();
+        view.roster().on_read_ring().count()
+    };
+    let sizes = [nodes[4], nodes[5], nodes[6]].map(|victim| {
+        world.kill(victim);
+        advance(&mut world, GRACE_MS * 4 / 5);
+        ring_size(&world)
+    });
+    assert_eq!(sizes, [7, 7, 5]);
+}

@@ -141,3 +141,9 @@ fn an_old_value_does_not_reach_its_writer_through_a_bridge() {
     ];
     assert_eq!(play(&Schedule { events, ..Schedule::random(1565) }), [].into());
 }
+
+#[test]
+#[ignore = "full suite"]
+fn removing_one_absent_node_takes_no_slot_from_another() {
+    assert_eq!(play(&Schedule::random(821)), [].into());
+}
