@@ -19,8 +19,8 @@ pub const RETENTION: Duration = Duration::from_secs(600);
 
 /// The epochs that a node knows of, its own open epoch, and what it has heard from the live nodes.
 ///
-/// After any input, call [`Epochs::advance`] and apply the doubts that it returns. Only then may
-/// [`Epochs::poll_reports`] tell other nodes that this one has accounted for them.
+/// After any input, call [`Epochs::advance`] and [`Epochs::settle_lost_journals`], and apply their doubts.
+/// Only then may [`Epochs::poll_reports`] tell other nodes that this one has accounted for them.
 #[derive(Clone, Debug)]
 pub struct Epochs {
     me: RunId,
@@ -42,6 +42,8 @@ pub struct Epochs {
     orphans: BTreeMap<EpochId, Timestamp>,
     /// The open epochs during which this node has trusted an absent one.
     bridged: BTreeMap<EpochId, Bridge>,
+    /// The bridged epochs that have just been written off, and since when they were bridged.
+    lost_journals: Vec<(Epoch, Timestamp)>,
     contacts: BTreeMap<NodeId, Contact>,
     founding: Option<Founding>,
     peers: Standings,
@@ -98,7 +100,7 @@ pub enum Doubt {
 /// Why items may have been overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DoubtCause {
-    /// The node was absent from this epoch.
+    /// The node was absent from this epoch, or has taken values from one that was.
     Missed(EpochId),
     /// It has stalled or restarted, and may not have heard of all epochs.
     Slept,
@@ -122,6 +124,7 @@ impl Epochs {
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
             bridged: BTreeMap::new(),
+            lost_journals: Vec::new(),
             contacts: BTreeMap::new(),
             founding: None,
             peers: Standings::new(),
@@ -580,6 +583,10 @@ impl Epochs {
             && !has_missed
         {
             self.doubts.push(Doubt::Contest(epoch.id.writer.node, Arc::clone(journal), since));
+            // It had journaled slots while it was open, so it has been written off.
+            if epoch.terms.journaled.is_empty() {
+                self.lost_journals.push((epoch.clone(), since));
+            }
         }
         if !has_missed {
             return;
@@ -665,6 +672,24 @@ impl Epochs {
     #[must_use]
     pub fn bridged_since(&self) -> Option<Timestamp> {
         self.bridged.values().map(|bridge| bridge.since).min()
+    }
+
+    /// Takes the doubts for the bridged epochs that have ended without a journal. Any key may have been
+    /// written in them, so their [contested slots](super::Origins::contested_slots) are dropped whole.
+    /// Call it once the new [`Epochs::trust`] is in force, so that no more slots become contested.
+    pub fn settle_lost_journals(
+        &mut self,
+        contested_slots: impl Fn(NodeId, Timestamp) -> Vec<u32>,
+    ) -> Vec<Doubt> {
+        let mut doubts = Vec::new();
+        for (epoch, since) in mem::take(&mut self.lost_journals) {
+            let mut contested = contested_slots(epoch.id.writer.node, since);
+            contested.sort_unstable();
+            let is_contested = |slot: &u32| contested.binary_search(slot).is_ok();
+            let slots = SlotList::of_ascending(epoch.terms.unjournaled.iter().filter(is_contested));
+            doubts.push(Doubt::Settle(DoubtCause::Missed(epoch.id), Arc::default(), Some(slots)));
+        }
+        doubts
     }
 
     /// Asks some nodes to sync this one again.

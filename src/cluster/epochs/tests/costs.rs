@@ -90,6 +90,20 @@ fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values()
 }
 
 #[test]
+fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
+    let mut model = Model::new(4, Flaw::None);
+    take_steps(&mut model, &[(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))]);
+    take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(ALL))]);
+    let round = [(0, Step::Wait(PATIENCE / 6)), (0, Step::Exchange(100)), (3, Step::Exchange(100))];
+    take_steps(&mut model, &round.repeat(4));
+    take_steps(&mut model, &[(1, Write(1)), (0, Step::Evict(1))]);
+    take_steps(&mut model, &[(2, Step::Fill), (0, Step::ReceiveItems)]);
+    assert_eq!(model.hits(0), [0, 1, 2, 3]);
+    assert_eq!(model.run(&[(1, Crash), (3, Crash)]), None);
+    assert_eq!(model.hits(0), [0, 2]);
+}
+
+#[test]
 fn a_bridge_passes_on_nothing_that_it_may_have_to_drop() {
     let mut model = bridge_with_an_old_value();
     take_steps(&mut model, &[(1, Step::Evict(0)), (1, Step::Evict(1))]);

@@ -356,7 +356,11 @@ impl Model {
         if !node.is_running {
             return;
         }
-        for doubt in node.epochs.advance(now) {
+        let mut doubts = node.epochs.advance(now);
+        doubts.extend(node.epochs.settle_lost_journals(|writer, since| {
+            node.origins.contested_slots(0..=1, writer, since).collect()
+        }));
+        for doubt in doubts {
             node.apply(doubt, self.flaw);
         }
         node.is_serving |= knows_all
