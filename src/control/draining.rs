@@ -55,11 +55,16 @@ pub enum DrainOutcome {
 pub struct DrainHandle {
     state: watch::Sender<DrainState>,
     keeps_memory: Arc<AtomicBool>,
+    is_shutdown: Arc<AtomicBool>,
 }
 
 impl Default for DrainHandle {
     fn default() -> Self {
-        Self { state: watch::Sender::new(DrainState::NotRequested), keeps_memory: Arc::default() }
+        Self {
+            state: watch::Sender::new(DrainState::NotRequested),
+            keeps_memory: Arc::default(),
+            is_shutdown: Arc::default(),
+        }
     }
 }
 
@@ -76,6 +81,19 @@ impl DrainHandle {
             *state = next;
             true
         });
+    }
+
+    /// Like [`DrainHandle::begin`], for a process that has to end but may be started again. In a
+    /// minority, it prefers its warm file to a drain, unless it was already asked to leave for good.
+    pub fn begin_shutdown(&self, scope: HandOverScope) {
+        if !self.is_requested() {
+            self.is_shutdown.store(true, Ordering::Relaxed);
+        }
+        self.begin(scope);
+    }
+
+    pub(crate) fn is_shutdown(&self) -> bool {
+        self.is_shutdown.load(Ordering::Relaxed)
     }
 
     /// Records that the node is going to write a warm file. Call it before [`DrainHandle::begin`].

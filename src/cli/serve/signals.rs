@@ -75,7 +75,7 @@ pub(super) struct HandingOver {
 impl HandingOver {
     /// Returns none on a single node, which stops like any other server.
     fn begin(self, scope: HandOverScope) -> Option<RunningHandOver> {
-        self.draining.begin(scope);
+        self.draining.begin_shutdown(scope);
         if self.draining.outcome() == Some(DrainOutcome::Alone) {
             return None;
         }

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::discovery::DiscoveryScope;
+use crate::draining::{DrainOutcome, HandOverScope};
 use crate::wiring::ControlParts;
 use ringcached_cluster::{
-    Cause, ClusterSettings, Impairment, LivenessNotice, RingPhase, RingState,
+    AppliedRings, Cause, ClusterSettings, Impairment, LivenessNotice, RingPhase, RingState,
 };
 use ringcached_replication::testing::{NoReports, START_MS, info, parts_of, tick};
 use ringcached_replication::{ReplicationParts, Worker};
@@ -248,6 +249,27 @@ fn during_a_hand_over_the_controller_builds_the_ring() {
     controller.follower.follow(rings(&controller, RingPhase::Write, 3));
     controller.advance_ring_follower().unwrap();
     assert_eq!(applied_ring(&controller), (RingPhase::Write, Some(NodeId(3))));
+}
+
+#[test]
+fn only_a_shutdown_in_a_minority_prefers_the_warm_file_to_a_drain() {
+    let outcome = |owners: u64, begin: fn(&DrainHandle, HandOverScope)| {
+        let (mut controller, _link, _parts) = with_peer();
+        let Controller { leaver, follower, coordinator, reconciler, drain, out, .. } =
+            &mut controller;
+        let alone = reconciler.known().rings().unwrap();
+        let nodes = (1..=owners).map(|node| info(NodeId(node)).ring_node()).collect();
+        let rings = RingState::bootstrap(alone.cluster, nodes, alone.settings());
+        let applied = AppliedRings::after(None, &Layout::default(), rings).unwrap();
+        reconciler.apply_rings(applied, out).unwrap();
+        drain.set_keeps_memory();
+        begin(drain, HandOverScope::Drain);
+        leaver.advance(follower, coordinator, reconciler, out).unwrap();
+        drain.outcome()
+    };
+    assert_eq!(outcome(5, DrainHandle::begin_shutdown), Some(DrainOutcome::Empty));
+    assert_eq!(outcome(3, DrainHandle::begin_shutdown), None, "two of three are a majority");
+    assert_eq!(outcome(5, DrainHandle::begin), None, "the node won't return with its file");
 }
 
 /// Both sides of a partition may join again, and then no serving node knows the others.

@@ -106,7 +106,7 @@ impl Leaver {
     /// Whether a stopping node should keep its items after all. A minority goes back to the majority's
     /// ring when a partition heals, and drops the slots that it has been handed meanwhile.
     fn prefers_warm_file(&self, known: &Knowledge) -> bool {
-        self.drains_to_stop
+        (self.drains_to_stop || self.drain.is_shutdown())
             && self.drain.keeps_memory()
             && known.owns(known.me())
             && known.rings().is_some_and(|rings| !rings.phase.moves_primaries())
