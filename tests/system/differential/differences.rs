@@ -25,6 +25,11 @@ pub(crate) struct Difference {
 
 const BAD_LINE: &[u8] = b"CLIENT_ERROR bad command line format\r\n";
 
+// Statuses of binary replies.
+const SUCCESS: u16 = 0;
+const KEY_EXISTS: u16 = 2;
+const NOT_A_NUMBER: u16 = 6;
+
 /// All known differences.
 pub(crate) const DIFFERENCES: &[Difference] = &[
     Difference {
@@ -69,11 +74,21 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
         is: |case| case.line().len() >= 2048 && case.ours.is_empty(),
     },
     Difference {
-        why: "memcached finds no number above 2^63 where any minus is in memory behind it",
+        why: "memcached finds no number above 2^63 where any minus is in memory behind it, text",
         after: After::Apart,
         is: |case| {
             case.theirs.starts_with(b"CLIENT_ERROR cannot increment")
                 && !case.ours.starts_with(b"CLIENT_ERROR")
+        },
+    },
+    Difference {
+        why: "memcached finds no number above 2^63 where any minus is in memory behind it, binary",
+        after: After::Apart,
+        is: |case| {
+            let is_quiet = matches!(case.request, [0x80, 0x15 | 0x16, ..]);
+            let has_counted =
+                if is_quiet { case.ours.is_empty() } else { found(case.ours).is_some() };
+            status(case.theirs) == Some(NOT_A_NUMBER) && has_counted
         },
     },
     Difference {
@@ -281,7 +296,9 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
     Difference {
         why: "memcached counts in no large value, and says so before it compares tokens",
         after: After::Alike,
-        is: |case| case.request[0] == 0x80 && case.theirs.get(7) == Some(&6),
+        is: |case| {
+            status(case.theirs) == Some(NOT_A_NUMBER) && status(case.ours) == Some(KEY_EXISTS)
+        },
     },
 ];
 
@@ -400,8 +417,13 @@ fn alike(case: &Case<'_>, without: impl Fn(&[u8]) -> bool) -> bool {
 
 /// The body of a successful binary reply.
 fn found(answer: &[u8]) -> Option<&[u8]> {
-    let is_found = answer.first() == Some(&0x81) && answer.get(6..8) == Some(&[0, 0]);
-    if is_found { answer.get(24..) } else { None }
+    if status(answer) == Some(SUCCESS) { answer.get(24..) } else { None }
+}
+
+/// The status of a binary reply.
+fn status(answer: &[u8]) -> Option<u16> {
+    let header = answer.first_chunk::<24>().filter(|header| header[0] == 0x81)?;
+    Some(u16::from_be_bytes([header[6], header[7]]))
 }
 
 impl Difference {
