@@ -96,6 +96,8 @@ impl Comparison {
         let mut transcript = String::new();
         for (at, step) in steps.iter().enumerate() {
             self.steps += 1;
+            let replacement = self.without_risky_noreply(step, &run);
+            let step = replacement.as_ref().unwrap_or(step);
             let (_, their_answer, their_normal) = theirs.ask(step, &run);
             let (request, our_answer, our_normal) = ours.ask(step, &run);
             assert_neighbour_is_served(&mut neighbour, &request);
@@ -132,6 +134,26 @@ impl Comparison {
             }
         }
         None
+    }
+
+    /// The request without its `noreply`, if it is an `incr` or `decr` of a number of 2^63 or more.
+    /// Whether memcached refuses that depends on what earlier items left in its memory, and only its
+    /// reply tells.
+    fn without_risky_noreply(&self, step: &Step, run: &str) -> Option<Step> {
+        if !step.starts_with(b"incr ") && !step.starts_with(b"decr ") {
+            return None;
+        }
+        let request = step.bytes(run, &[]);
+        let line = request.trim_ascii_end().strip_suffix(b" noreply")?;
+        let key = line.split(|&byte| byte == b' ').nth(1)?;
+        let get = [&b"get "[..], key, b"\r\n"].concat();
+        // Both servers are asked, because a read marks the item as fetched.
+        let [answer, _] = [self.theirs, self.ours]
+            .map(|server| Link::new(server, LONG_PATIENCE).ask(Protocol::Text, &get, false));
+        let reply = String::from_utf8_lossy(&answer.bytes);
+        let (_, value) = reply.split_once('\n')?;
+        let number: u64 = value.split_whitespace().next()?.parse().ok()?;
+        i64::try_from(number).is_err().then(|| Step::text([line, b"\r\n"].concat()))
     }
 }
 

@@ -47,6 +47,10 @@ impl Step {
         Self { ends: true, ..self }
     }
 
+    pub(crate) fn starts_with(&self, prefix: &[u8]) -> bool {
+        matches!(self.parts.first(), Some(Part::Bytes(bytes)) if bytes.starts_with(prefix))
+    }
+
     /// The bytes to send in the run with this name, to the server that has shown these CAS tokens.
     pub(crate) fn bytes(&self, run: &str, tokens: &[u64]) -> Vec<u8> {
         let token = |back: usize| match tokens.len() {
