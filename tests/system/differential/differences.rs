@@ -42,15 +42,6 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
         },
     },
     Difference {
-        why: "a storage command without any length closes the connection here",
-        after: After::Alike,
-        is: |case| {
-            matches!(case.request, b"set\r\n" | b"ms\r\n")
-                && case.theirs == BAD_LINE
-                && case.ours == BAD_LINE
-        },
-    },
-    Difference {
         why: "1.6.18 says ERROR to a line that is too short",
         after: After::Alike,
         is: |case| case.theirs == b"ERROR\r\n" && case.ours == BAD_LINE && case.is_too_short(),
