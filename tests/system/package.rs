@@ -72,6 +72,10 @@ fn a_release_has_all_its_parts() {
         .collect();
     assert!(crates.contains(&"tokio") && crates.contains(&"ring"), "{crates:?}");
     assert!(!crates.contains(&"proptest") && !crates.contains(&"hashring"), "{crates:?}");
+    assert!(crates.contains(&"glibc") && crates.contains(&"rust-std"), "{crates:?}");
+    for component in sbom["components"].as_array().unwrap() {
+        assert!(component["licenses"][0]["expression"].is_string(), "{component}");
+    }
 
     let chart = folder.join(format!("ringcached-{version}.tgz"));
     let objects = output("helm", &["template", chart.to_str().unwrap(), "--set=existingSecret=s"]);
