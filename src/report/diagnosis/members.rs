@@ -197,7 +197,7 @@ pub(super) fn end_of_grace(members: &[MemberReport], names: &[&str]) -> String {
     let down = members.iter().filter(|member| names.contains(&member.display_name()));
     match down.filter_map(|member| member.grace_left_s).reduce(f64::min) {
         Some(left_s) => format!("in {}", span(left_s.ceil())),
-        None => "as soon as possible".to_owned(),
+        None => "as soon as possible after --grace".to_owned(),
     }
 }
 

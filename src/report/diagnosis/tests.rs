@@ -155,7 +155,8 @@ fn a_dead_node_is_reported_even_after_its_keys_have_moved() {
 
 #[test]
 fn a_node_that_is_down_is_shown_with_the_time_that_it_has_left() {
-    for (grace_left_s, when) in [(Some(24.2), "in 25 s"), (None, "as soon as possible")] {
+    let cases = [(Some(24.2), "in 25 s"), (None, "as soon as possible after --grace")];
+    for (grace_left_s, when) in cases {
         let message =
             format!("c is down: restart it if you can. Its keys move to other nodes {when}");
         expect(Degraded, &[&message], |cluster| {
