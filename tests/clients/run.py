@@ -26,13 +26,30 @@ from harness.process import output
 from page import failover, restart
 
 HERE = Path(__file__).resolve().parent
-TOOLS = ["memcached", "haproxy", "node", "npm", "ruby", "php", "javac", "java", "go", "dpkg-query"]
+TOOLS = [
+    "memcached",
+    "haproxy",
+    "node",
+    "npm",
+    "ruby",
+    "php",
+    "javac",
+    "java",
+    "go",
+    "dpkg-query",
+    "openssl",
+]
 PYPI_CLIENTS = ["pymemcache", "python-memcached", "pylibmc", "aiomcache", "emcache"]
 NPM_CLIENTS = ["memjs", "memcached", "memcache-plus"]
 CLIENTS = PYPI_CLIENTS + NPM_CLIENTS
 # aiomcache only supports a single server.
 SHARDING_CLIENTS = [name for name in CLIENTS if name != "aiomcache"]
 INSTALL_TIMEOUT_S = 300
+BREAK_CONNECTION = """
+client._client.sock.close()
+assert client.get("greeting") == b"hello"
+print("TLS, and a new login after a broken connection")
+"""
 
 
 class Report:
@@ -83,6 +100,21 @@ def check_each_client(report, program, folder, versions):
         }
         for name, command in commands.items():
             report.check(name, versions.get(name, "-"), partial(output, command, env=env, cwd=HERE))
+
+
+def check_login_example(program, folder):
+    """The documented client with TLS and a password must log in again when its connection breaks."""
+    (folder / "password").write_text("secret\n")
+    (folder / "logins").write_text("app:secret\n")
+    certificate = """openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=cache
+        -keyout key.pem -out cert.pem
+        -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"""
+    output(certificate.split(), cwd=folder)
+    flags = ["--listen=127.0.0.1", "--port=0", "--admin-listen=off", "-Y", folder / "logins"]
+    flags += ["--tls", f"--tls-cert={folder}/cert.pem", f"--tls-key={folder}/key.pem"]
+    with Node(program, *flags, name="tls", folder=folder, host=None) as node:
+        code = failover.block("With TLS and a password", failover.Addresses([], node.address))
+        return output(["python3", "-c", code + BREAK_CONNECTION], cwd=folder)
 
 
 def port(node):
@@ -177,6 +209,8 @@ def main():
             return report.has_failed
         versions = install_clients(Path(folder), "django")
         check_each_client(report, program, Path(folder), versions)
+        login = partial(check_login_example, program, Path(folder))
+        report.check("pymemcache", versions["pymemcache"], login)
         check_shared_keys(report, program)
         for fault in failover.FAULTS:
             failover.check(report, program, fault)
