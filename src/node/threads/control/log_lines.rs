@@ -167,7 +167,7 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
         Cause::ReportedBy(by) => format!("reported by node {}", members.name(*by)),
         cause => cause.to_string(),
     };
-    warn!(node = name, "node {name} is down: {cause}. Other nodes are taking over its keys");
+    warn!(node = name, "node {name} is down: {cause}. Other nodes serve its keys meanwhile");
     let live = 1 + members.iter().filter(|(_, member)| member.is_live()).count();
     // Gossip also tells of nodes that have left for good.
     let down = members.iter().filter(|(_, member)| !member.is_live());
