@@ -78,7 +78,9 @@ fn print(options: &[OptionReport]) -> Result<(), CliError> {
 }
 
 fn check(admin: &AdminArgs) -> Result<(), CliError> {
-    let file = admin.config_path()?.ok_or_else(|| CliError::usage("name the file to check"))?;
+    let file = admin.config_path()?.ok_or_else(|| {
+        CliError::usage("name the file to check, or use sudo for the one in /etc/ringcached")
+    })?;
     let command_line = admin.node_command_line()?;
     let args = node_options(&command_line)?;
     serve::check(&args).map_err(|error| options::locate(&command_line, error))?;
