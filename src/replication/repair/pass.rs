@@ -47,9 +47,15 @@ pub(super) struct Part {
     pub(super) outcome: TransferOutcome,
     /// Items that came too late, and that this node can vouch for once the writes in flight have ended.
     postponed: Vec<KeyHash>,
+    /// Late items that the sync doesn't wait for. They are left to a [follow-up](Pass::follow_up).
+    left_over: Vec<KeyHash>,
 }
 
 impl Part {
+    fn new(node: NodeId, scope: SyncScope, postponed: Vec<KeyHash>) -> Self {
+        Self { node, scope, outcome: TransferOutcome::Done, postponed, left_over: Vec::new() }
+    }
+
     fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
         // Tombstones are in no digest.
         let slots = if item.is_tombstone() { &self.scope.slots } else { &self.scope.differing };
@@ -113,9 +119,7 @@ impl Pass {
         repairs: &Arc<Repairs>,
         began: Duration,
     ) -> Self {
-        let part = |(node, scope)| {
-            (node, Part { node, scope, outcome: TransferOutcome::Done, postponed: Vec::new() })
-        };
+        let part = |(node, scope)| (node, Part::new(node, scope, Vec::new()));
         Self {
             repairs: Arc::clone(repairs),
             parts: scopes.into_iter().map(part).collect(),
@@ -131,6 +135,20 @@ impl Pass {
             ahead_bytes: 0,
             began,
         }
+    }
+
+    /// A pass that only sends the late items of a part that has ended, if there are any. Like a periodic
+    /// check, it keeps nobody waiting.
+    pub(super) fn follow_up(&self, ended: Part, now: Timestamp) -> Option<Self> {
+        let Part { node, left_over, .. } = ended;
+        let scope = SyncScope { reason: SyncReason::Periodic, ..SyncScope::default() };
+        (!left_over.is_empty()).then(|| Self {
+            resends_left: left_over.len(),
+            parts: [(node, Part::new(node, scope, left_over))].into(),
+            is_scanned: true,
+            postponed_until: Some(now.after_ms(IN_FLIGHT_MS)),
+            ..Self::new([], &self.repairs, self.began)
+        })
     }
 
     pub(super) fn parts(&self) -> impl Iterator<Item = &Part> {
@@ -191,12 +209,16 @@ impl Pass {
         self.parts.entry(node).and_modify(|part| part.outcome = outcome.max(part.outcome));
     }
 
-    /// Queues the items that have arrived too late. Only their primary can do better at once, and a node
-    /// that has yet to serve isn't kept waiting for the others.
+    /// Queues the items that have arrived too late. Only their primary can do better at once, and an owner
+    /// that catches up isn't kept waiting for the others, because its keys may have no primary meanwhile.
     fn want_again(&mut self, by: NodeId, hashes: &[u8], worker: &Worker) {
         let Some(part) = self.parts.get_mut(&by) else { return };
         let now = worker.clock().now();
-        let may_postpone = self.postponements < POSTPONEMENTS_MAX && worker.router().executes(by);
+        let catches_up = worker
+            .router()
+            .view(|view| view.roster().index_on_read_ring(by).is_some() && !view.executes(by));
+        let may_postpone =
+            self.postponements < POSTPONEMENTS_MAX && (part.is_periodic() || !catches_up);
         for &hash in hashes.as_chunks().0.iter().take(self.resends_left) {
             let hash = KeyHash(u64::from_le_bytes(hash));
             self.resends_left -= 1;
@@ -205,6 +227,8 @@ impl Pass {
             } else if may_postpone {
                 part.postponed.push(hash);
                 self.postponed_until = Some(now.after_ms(IN_FLIGHT_MS));
+            } else {
+                part.left_over.push(hash);
             }
         }
     }
@@ -381,8 +405,47 @@ impl Pass {
 mod tests {
     use super::*;
     use crate::testing::{START_MS, parts_of};
+    use ringcached_cluster::{Capability, ClusterView};
     use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
+    use std::rc::Rc;
     use std::sync::atomic::AtomicU64;
+
+    const LATE: KeyHash = KeyHash(7);
+
+    /// A pass of node 1, whose last item has come too late. Nodes 1 and 2 own it, and both catch up.
+    fn pass_with_late_item(to: NodeId) -> (Pass, Rc<Worker>) {
+        let parts = parts_of(&[NodeId(1), NodeId(2)], &Arc::new(AtomicU64::new(START_MS)));
+        let view = ClusterView::clone(&parts.view.load());
+        parts.view.publish(view.with_capabilities(|_| Capability::ReplicaOnly));
+        let worker = Worker::new(&parts, 0);
+        let mut pass = Pass::new([(to, SyncScope::default())], &parts.repairs, Duration::ZERO);
+        pass.is_scanned = true;
+        pass.resends_left = 1;
+        pass.want_again(to, &LATE.0.to_le_bytes(), &worker);
+        (pass, worker)
+    }
+
+    fn assert_resends_after_writes_in_flight(mut pass: Pass, now: Timestamp) {
+        pass.resume_postponed(now.after_ms(IN_FLIGHT_MS));
+        assert!(!pass.can_send());
+        pass.resume_postponed(now.after_ms(IN_FLIGHT_MS + 1));
+        assert_eq!(pass.wanted.pop_front().map(|item| item.entry.hash), Some(LATE));
+    }
+
+    #[test]
+    fn a_future_owner_gets_late_items_before_its_sync_ends() {
+        let (pass, worker) = pass_with_late_item(NodeId(3));
+        assert_resends_after_writes_in_flight(pass, worker.clock().now());
+    }
+
+    #[test]
+    fn an_owner_that_catches_up_gets_late_items_after_its_sync() {
+        let (mut pass, worker) = pass_with_late_item(NodeId(2));
+        let now = worker.clock().now();
+        let ended = pass.reap(&worker, Waker::noop()).pop().unwrap();
+        assert_eq!(ended.outcome, TransferOutcome::Done);
+        assert_resends_after_writes_in_flight(pass.follow_up(ended, now).unwrap(), now);
+    }
 
     #[test]
     fn a_bridge_removes_the_older_copy_and_owes_the_value() {

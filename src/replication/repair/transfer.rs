@@ -67,6 +67,8 @@ pub struct SlotTransfer {
     passes: Vec<Pass>,
     /// The pass of the periodic check.
     check: Option<Pass>,
+    /// Passes that send the late items of syncs that have ended. Each lasts some seconds.
+    follow_ups: Vec<Pass>,
     purge: PurgeWalk,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
@@ -92,6 +94,7 @@ impl SlotTransfer {
             waiting: BTreeMap::new(),
             passes: Vec::new(),
             check: None,
+            follow_ups: Vec::new(),
             purge: PurgeWalk::default(),
             open_links: BTreeMap::new(),
         }
@@ -174,7 +177,8 @@ impl SlotTransfer {
     }
 
     fn close_idle_links(&mut self, now: Timestamp) {
-        let parts = self.passes.iter().chain(&self.check).flat_map(Pass::parts);
+        let parts =
+            self.passes.iter().chain(&self.check).chain(&self.follow_ups).flat_map(Pass::parts);
         let in_use = parts.map(|part| part.node).chain(self.waiting.keys().copied());
         for node in in_use {
             self.open_links.entry(node).and_modify(|last| *last = now);
@@ -190,15 +194,17 @@ impl SlotTransfer {
 
     fn step_passes(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
         let mut next_step = NextStep::WhenWoken;
-        if self.passes.is_empty() && self.check.is_none() {
+        if self.passes.is_empty() && self.check.is_none() && self.follow_ups.is_empty() {
             return next_step;
         }
         self.rate.adapt(&self.stats.wait_times, self.worker.clock().elapsed());
         let mut passes = mem::take(&mut self.passes);
         let mut check = self.check.take();
-        for pass in passes.iter_mut().chain(&mut check) {
+        let mut follow_ups = mem::take(&mut self.follow_ups);
+        for pass in passes.iter_mut().chain(&mut check).chain(&mut follow_ups) {
             next_step = next_step.min(self.step_pass(pass, now, waker));
         }
+        self.follow_ups.extend(follow_ups.into_iter().filter(|pass| !pass.is_over()));
         passes.retain(|pass| !pass.is_over());
         if !passes.is_empty() {
             // Each pass comes first once, and may then send as much as the rate allows.
@@ -217,9 +223,10 @@ impl SlotTransfer {
     /// Sends one message to each node of a pass, if the window and the rate allow it.
     fn step_pass(&mut self, pass: &mut Pass, now: Timestamp, waker: &Waker) -> NextStep {
         // The next check finds what a periodic one has left.
-        for part in pass.reap(&self.worker, waker).iter().filter(|part| !part.is_periodic()) {
+        for part in pass.reap(&self.worker, waker).into_iter().filter(|part| !part.is_periodic()) {
             self.repairs.transfers.end(part.node, part.outcome);
             self.repairs.stale.end_sync(part.node, part.outcome, now);
+            self.follow_ups.extend(pass.follow_up(part, now));
         }
         if pass.is_over() {
             return NextStep::AtOnce;
@@ -227,7 +234,7 @@ impl SlotTransfer {
         let transfers = &self.repairs.transfers;
         let at = self.worker.clock().elapsed();
         let took = at.saturating_sub(pass.began());
-        let receivers = pass.parts().map(|part| part.node);
+        let receivers = pass.parts().filter(|part| !part.is_periodic()).map(|part| part.node);
         transfers.update_progress(receivers, pass.share_done(&self.worker), took);
         if !pass.can_send() || transfers.is_paused() {
             return if pass.has_postponed() {
