@@ -37,6 +37,16 @@ fn placement_never_changes() {
         (Layout { slot_bits: 18, copies: 3, ..layout }, 300, [0; 3], [1; 3], 0xc96f_de4e_a04e_a8d4),
         // One zone belongs to every slot, so levelling takes chains of replacements.
         (Layout { vnodes: 64, ..layout }, 30, [0, 1, 2], [2, 1, 1], 0xf295_5d32_2554_a8db),
+        (Layout { copies: 1, ..layout }, 10, [0; 3], [1, 2, 4], 0xcf0a_a32f_d4ff_c89b),
+        (
+            Layout { bound: Bound::Permille(0), ..layout },
+            10,
+            [0, 1, 2],
+            [1; 3],
+            0x58c0_184f_069b_2e7b,
+        ),
+        // More nodes than slots.
+        (Layout { slot_bits: 8, ..layout }, 300, [0; 3], [1; 3], 0x7c2f_fd1d_1689_fb3e),
     ];
     let found = cases.map(|(layout, nodes, zones, weights, _)| {
         ring(&layout, &patterned(nodes, &zones, &weights)).fingerprint()
