@@ -272,7 +272,7 @@ pub(crate) const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         why: "memcached closes with bytes unread, and the reset may overtake its answer",
-        after: After::Apart,
+        after: After::Alike,
         is: |case| {
             case.is_longer_than_it_claims()
                 && case.theirs.is_empty()
