@@ -55,7 +55,7 @@ pub enum DrainOutcome {
 pub struct DrainHandle {
     state: watch::Sender<DrainState>,
     keeps_memory: Arc<AtomicBool>,
-    is_shutdown: Arc<AtomicBool>,
+    is_for_good: Arc<AtomicBool>,
 }
 
 impl Default for DrainHandle {
@@ -63,7 +63,7 @@ impl Default for DrainHandle {
         Self {
             state: watch::Sender::new(DrainState::NotRequested),
             keeps_memory: Arc::default(),
-            is_shutdown: Arc::default(),
+            is_for_good: Arc::default(),
         }
     }
 }
@@ -71,6 +71,15 @@ impl Default for DrainHandle {
 impl DrainHandle {
     /// Requests a handover, and returns at once.
     pub fn begin(&self, scope: HandOverScope) {
+        if scope == HandOverScope::Drain && !self.is_requested() {
+            self.is_for_good.store(true, Ordering::Relaxed);
+        }
+        self.begin_shutdown(scope);
+    }
+
+    /// Like [`DrainHandle::begin`], for a process that has to end but may be started again. In a
+    /// minority, it prefers its warm file to a drain, unless it was already asked to leave for good.
+    pub fn begin_shutdown(&self, scope: HandOverScope) {
         self.state.send_if_modified(|state| {
             let next = match *state {
                 DrainState::NotRequested => DrainState::Requested(scope),
@@ -83,17 +92,9 @@ impl DrainHandle {
         });
     }
 
-    /// Like [`DrainHandle::begin`], for a process that has to end but may be started again. In a
-    /// minority, it prefers its warm file to a drain, unless it was already asked to leave for good.
-    pub fn begin_shutdown(&self, scope: HandOverScope) {
-        if !self.is_requested() {
-            self.is_shutdown.store(true, Ordering::Relaxed);
-        }
-        self.begin(scope);
-    }
-
-    pub(crate) fn is_shutdown(&self) -> bool {
-        self.is_shutdown.load(Ordering::Relaxed)
+    /// Whether the first request was to leave the cluster, rather than to end the process.
+    pub(crate) fn is_for_good(&self) -> bool {
+        self.is_for_good.load(Ordering::Relaxed)
     }
 
     /// Records that the node is going to write a warm file. Call it before [`DrainHandle::begin`].

@@ -39,8 +39,6 @@ pub(crate) struct Leaver {
     clock: Arc<Clock>,
     /// When this node was asked to stop or to leave.
     since: Option<Timestamp>,
-    /// Whether it was only asked to stop, and drains so that its items aren't lost.
-    drains_to_stop: bool,
 }
 
 impl Leaver {
@@ -58,7 +56,6 @@ impl Leaver {
             view: view.clone(),
             clock: Arc::clone(clock),
             since: None,
-            drains_to_stop: false,
         }
     }
 
@@ -106,7 +103,7 @@ impl Leaver {
     /// Whether a stopping node should keep its items after all. A minority goes back to the majority's
     /// ring when a partition heals, and drops the slots that it has been handed meanwhile.
     fn prefers_warm_file(&self, known: &Knowledge) -> bool {
-        (self.drains_to_stop || self.drain.is_shutdown())
+        !self.drain.is_for_good()
             && self.drain.keeps_memory()
             && known.owns(known.me())
             && known.rings().is_some_and(|rings| !rings.phase.moves_primaries())
@@ -137,7 +134,7 @@ impl Leaver {
 
     /// The outcome of a requested stop, once the node may end. It drains instead if some of its slots
     /// have no other owner that could keep their data.
-    fn stop_outcome(&mut self, known: &Knowledge) -> Option<DrainOutcome> {
+    fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
         let membership = known.membership();
         let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
         // A node that served and joins again may have data that others lack.
@@ -171,7 +168,6 @@ impl Leaver {
         if is_alone {
             return Some(DrainOutcome::Alone);
         }
-        self.drains_to_stop = true;
         self.drain.begin(HandOverScope::Drain);
         None
     }
