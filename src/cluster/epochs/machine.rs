@@ -19,7 +19,7 @@ pub const RETENTION: Duration = Duration::from_secs(600);
 
 /// The epochs that a node knows of, its own open epoch, and what it has heard from the live nodes.
 ///
-/// After any input, call [`Epochs::advance`] and [`Epochs::settle_lost_journals`], and apply their doubts.
+/// After any input, call [`Epochs::advance`], put the new [`Epochs::trust`] in force, and apply the doubts.
 /// Only then may [`Epochs::poll_reports`] tell other nodes that this one has accounted for them.
 #[derive(Clone, Debug)]
 pub struct Epochs {
@@ -42,8 +42,6 @@ pub struct Epochs {
     orphans: BTreeMap<EpochId, Timestamp>,
     /// The open epochs during which this node has trusted an absent one.
     bridged: BTreeMap<EpochId, Bridge>,
-    /// The bridged epochs that have just been written off, and since when they were bridged.
-    lost_journals: Vec<(Epoch, Timestamp)>,
     contacts: BTreeMap<NodeId, Contact>,
     founding: Option<Founding>,
     peers: Standings,
@@ -73,6 +71,8 @@ struct Bridge {
     since: Timestamp,
     /// Whether the absent node has been heard from since. Usually it has just died.
     is_confirmed: bool,
+    /// Whether the contested slots are hidden, because no live node has the journal.
+    is_hiding: bool,
 }
 
 /// What the caller knows of its own node.
@@ -92,9 +92,18 @@ pub enum Doubt {
     /// Drop those in this journal, and those in these slots, or in all. If the cause has hidden items,
     /// the slots apply only to them, and the others are shown again.
     Settle(DoubtCause, Arc<Journal>, Option<SlotList>),
-    /// Drop the keys in this writer's journal, in the slots that have been
-    /// [contested](super::Origins::contested_slots) since this time.
-    Contest(NodeId, Arc<Journal>, Timestamp),
+    /// Hide or drop them for an epoch that the node has bridged, but only in the slots that have been
+    /// [contested](super::Origins::contested_slots).
+    Contest {
+        /// The cause of the doubt.
+        epoch: EpochId,
+        /// When the node began to bridge it.
+        since: Timestamp,
+        /// Without it, the slots are hidden. With it, the doubt is settled.
+        journal: Option<Arc<Journal>>,
+        /// The slots to hide or to drop.
+        slots: SlotList,
+    },
 }
 
 /// Why items may have been overwritten.
@@ -124,7 +133,6 @@ impl Epochs {
             kept: BTreeMap::new(),
             orphans: BTreeMap::new(),
             bridged: BTreeMap::new(),
-            lost_journals: Vec::new(),
             contacts: BTreeMap::new(),
             founding: None,
             peers: Standings::new(),
@@ -405,10 +413,11 @@ impl Epochs {
             for contact in self.contacts.values_mut() {
                 contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
                 for epoch in journaling.iter().filter(|epoch| contact.is_trusted_despite(epoch)) {
-                    let bridge = self
-                        .bridged
-                        .entry(epoch.id)
-                        .or_insert(Bridge { since: now, is_confirmed: false });
+                    let bridge = self.bridged.entry(epoch.id).or_insert(Bridge {
+                        since: now,
+                        is_confirmed: false,
+                        is_hiding: false,
+                    });
                     bridge.is_confirmed |= self.facts.takes_values && contact.has(epoch);
                 }
             }
@@ -533,6 +542,22 @@ impl Epochs {
                 || is_gone(id.writer) && epoch.terms.keeper.is_none_or(is_gone)
             {
                 self.learn(&epoch.written_off());
+            } else if epoch.state == EpochState::Abandoned
+                && !epoch.was_missed_by(&self.runs)
+                && epoch
+                    .terms
+                    .keeper
+                    .is_none_or(|keeper| self.live_run(keeper.node) != Some(keeper))
+                && let Some(bridge) = self.bridged.get_mut(&id).filter(|bridge| bridge.is_confirmed)
+                && !mem::replace(&mut bridge.is_hiding, true)
+            {
+                let slots = epoch.terms.journaled.clone();
+                self.doubts.push(Doubt::Contest {
+                    epoch: id,
+                    since: bridge.since,
+                    journal: None,
+                    slots,
+                });
             }
         }
         // Keys may arrive before their epoch's record. None of them is acknowledged until it is here.
@@ -543,9 +568,12 @@ impl Epochs {
         });
     }
 
+    fn live_run(&self, node: NodeId) -> Option<RunId> {
+        if node == self.me.node { Some(self.me) } else { self.run_of(node) }
+    }
+
     fn is_replaced(&self, run: RunId) -> bool {
-        let present = if run.node == self.me.node { Some(self.me) } else { self.run_of(run.node) };
-        present.is_some_and(|present| present != run)
+        self.live_run(run.node).is_some_and(|live| live != run)
     }
 
     fn abandon(&mut self, writer: RunId) {
@@ -579,14 +607,17 @@ impl Epochs {
         }
         let cause = DoubtCause::Missed(epoch.id);
         if let EpochState::Closed(journal) = &epoch.state
-            && let Some(Bridge { since, is_confirmed: true }) = self.bridged.remove(&epoch.id)
+            && let Some(Bridge { since, is_confirmed: true, .. }) = self.bridged.remove(&epoch.id)
             && !has_missed
         {
-            self.doubts.push(Doubt::Contest(epoch.id.writer.node, Arc::clone(journal), since));
-            // It had journaled slots while it was open, so it has been written off.
-            if epoch.terms.journaled.is_empty() {
-                self.lost_journals.push((epoch.clone(), since));
-            }
+            // It had journaled slots while it was open, and only loses them by being written off.
+            let slots = if epoch.terms.journaled.is_empty() {
+                epoch.terms.unjournaled.clone()
+            } else {
+                SlotList::default()
+            };
+            let journal = Some(Arc::clone(journal));
+            self.doubts.push(Doubt::Contest { epoch: epoch.id, since, journal, slots });
         }
         if !has_missed {
             return;
@@ -672,24 +703,6 @@ impl Epochs {
     #[must_use]
     pub fn bridged_since(&self) -> Option<Timestamp> {
         self.bridged.values().map(|bridge| bridge.since).min()
-    }
-
-    /// Takes the doubts for the bridged epochs that have ended without a journal. Any key may have been
-    /// written in them, so their [contested slots](super::Origins::contested_slots) are dropped whole.
-    /// Call it once the new [`Epochs::trust`] is in force, so that no more slots become contested.
-    pub fn settle_lost_journals(
-        &mut self,
-        contested_slots: impl Fn(NodeId, Timestamp) -> Vec<u32>,
-    ) -> Vec<Doubt> {
-        let mut doubts = Vec::new();
-        for (epoch, since) in mem::take(&mut self.lost_journals) {
-            let mut contested = contested_slots(epoch.id.writer.node, since);
-            contested.sort_unstable();
-            let is_contested = |slot: &u32| contested.binary_search(slot).is_ok();
-            let slots = SlotList::of_ascending(epoch.terms.unjournaled.iter().filter(is_contested));
-            doubts.push(Doubt::Settle(DoubtCause::Missed(epoch.id), Arc::default(), Some(slots)));
-        }
-        doubts
     }
 
     /// Asks some nodes to sync this one again.

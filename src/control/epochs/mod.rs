@@ -259,10 +259,8 @@ impl EpochRecorder {
 
     fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
         let trust = &self.handles.trust;
-        let mut doubts = self.epochs.advance(now);
+        let doubts = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
-        let contested_slots = |writer, since| trust.contested_slots(writer, since);
-        doubts.extend(self.epochs.settle_lost_journals(contested_slots));
         let turned_away = trust.take_turned_away();
         let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
         trust.set_bridged_epochs(&self.epochs);

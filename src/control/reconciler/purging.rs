@@ -173,21 +173,7 @@ impl Purging {
         for doubt in doubts {
             match doubt {
                 Doubt::Hide(cause, slots) => {
-                    let mut slots = self.filled(slots.as_ref());
-                    // Other nodes have all items of a new store, and hiding would keep out the rest of them.
-                    if !known.has_own_items() {
-                        has_dropped |= self.drop_slots(&mem::take(&mut slots), fence, known);
-                    }
-                    self.hidden.insert(*cause, (fence, slots));
-                }
-                Doubt::Contest(writer, journal, since) => {
-                    changed.prefixes.extend_from_slice(&journal.prefixes);
-                    let slots = self.trust.contested_slots(*writer, *since);
-                    if !slots.is_empty() && !journal.keys.is_empty() {
-                        self.store.retirement().retire_keys_in(slots, &journal.keys);
-                        self.begin_purge(PurgeReason::Doubt);
-                        has_dropped = true;
-                    }
+                    has_dropped |= self.hide(*cause, self.filled(slots.as_ref()), fence, known);
                 }
                 Doubt::Settle(cause, journal, slots) => {
                     changed.keys.extend_from_slice(&journal.keys);
@@ -197,14 +183,28 @@ impl Purging {
                     } else {
                         self.filled(slots.as_ref())
                     };
-                    has_dropped |= match self.hidden.remove(cause) {
-                        Some((up_to, hidden)) => {
-                            let shown = hidden.without(&slots);
-                            self.has_shown_items |= !shown.is_empty();
-                            self.drop_slots(&hidden.without(&shown), up_to, known)
-                        }
-                        None => self.drop_slots(&slots, fence, known),
+                    has_dropped |= self.settle(*cause, &slots, fence, known);
+                }
+                Doubt::Contest { epoch, since, journal, slots } => {
+                    let cause = DoubtCause::Missed(*epoch);
+                    let contested = self.trust.contested_slots(epoch.writer.node, *since);
+                    let slots = slots
+                        .iter()
+                        .filter(|&slot| {
+                            contested.binary_search(&slot).is_ok() && self.has_items(slot)
+                        })
+                        .collect();
+                    let Some(journal) = journal else {
+                        has_dropped |= self.hide(cause, slots, fence, known);
+                        continue;
                     };
+                    has_dropped |= self.settle(cause, &slots, fence, known);
+                    changed.prefixes.extend_from_slice(&journal.prefixes);
+                    if !contested.is_empty() && !journal.keys.is_empty() {
+                        self.store.retirement().retire_keys_in(contested, &journal.keys);
+                        self.begin_purge(PurgeReason::Doubt);
+                        has_dropped = true;
+                    }
                 }
             }
         }
@@ -219,6 +219,37 @@ impl Purging {
         self.mirrors.invalidate_all();
         self.watch.announce(ChangeNotice::All, self.clock.now());
         has_dropped
+    }
+
+    /// Returns whether it has dropped the items instead.
+    fn hide(
+        &mut self,
+        cause: DoubtCause,
+        mut slots: SlotSet,
+        fence: Version,
+        known: &Knowledge,
+    ) -> bool {
+        // Other nodes have all items of a new store, and hiding would keep out the rest of them.
+        let has_dropped =
+            !known.has_own_items() && self.drop_slots(&mem::take(&mut slots), fence, known);
+        self.hidden.insert(cause, (fence, slots));
+        has_dropped
+    }
+
+    /// Drops these slots, as far as the cause has put them in doubt. Returns whether there were any.
+    fn settle(
+        &mut self,
+        cause: DoubtCause,
+        slots: &SlotSet,
+        fence: Version,
+        known: &Knowledge,
+    ) -> bool {
+        let Some((up_to, hidden)) = self.hidden.remove(&cause) else {
+            return self.drop_slots(slots, fence, known);
+        };
+        let shown = hidden.without(slots);
+        self.has_shown_items |= !shown.is_empty();
+        self.drop_slots(&hidden.without(&shown), up_to, known)
     }
 
     fn publish_hidden(&self) {

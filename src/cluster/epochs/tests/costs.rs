@@ -89,8 +89,8 @@ fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values()
     assert_eq!(model.hits(0), [0, 2, 3]);
 }
 
-#[test]
-fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
+/// Node 0 has an old value of key 1. Node 1 has overwritten it, and node 3 keeps its journal.
+fn bridge_beside_a_keeper() -> Model {
     let mut model = Model::new(4, Flaw::None);
     take_steps(&mut model, &[(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))]);
     take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(ALL))]);
@@ -99,6 +99,23 @@ fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
     take_steps(&mut model, &[(1, Write(1)), (0, Step::Evict(1))]);
     take_steps(&mut model, &[(2, Step::Fill), (0, Step::ReceiveItems)]);
     assert_eq!(model.hits(0), [0, 1, 2, 3]);
+    model
+}
+
+#[test]
+fn a_bridge_hides_its_contested_slots_while_no_live_node_has_the_journal() {
+    let mut model = bridge_beside_a_keeper();
+    take_steps(&mut model, &[(1, Crash), (0, Step::Notice)]);
+    assert_eq!(model.hits(0), [0, 1, 2, 3], "the keeper is about to close the epoch");
+    take_steps(&mut model, &[(3, Step::Stall), (0, Step::Notice)]);
+    assert_eq!(model.hits(0), [0, 2]);
+    assert_eq!(model.run(&[]), None);
+    assert_eq!(model.hits(0), [0, 2, 3]);
+}
+
+#[test]
+fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
+    let mut model = bridge_beside_a_keeper();
     assert_eq!(model.run(&[(1, Crash), (3, Crash)]), None);
     assert_eq!(model.hits(0), [0, 2]);
 }

@@ -10,6 +10,7 @@ use crate::epochs::{
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// They take turns between the slots.
@@ -185,11 +186,18 @@ impl Node {
                     }),
                 );
             }
-            (Doubt::Contest(writer, journal, since), _) => {
-                let slots: Vec<u32> = self.origins.contested_slots(0..=1, writer, since).collect();
-                for &key in journal.keys.iter().filter(|&key| slots.contains(&(key % 2))) {
-                    self.items[key as usize] = 0;
-                }
+            (Doubt::Contest { epoch, since, journal, slots }, _) => {
+                let cause = DoubtCause::Missed(epoch);
+                let contested: Vec<u32> =
+                    self.origins.contested_slots(0..=1, epoch.writer.node, since).collect();
+                let slots = Some(SlotList::of_ascending(
+                    slots.iter().filter(|slot| contested.contains(slot)),
+                ));
+                let Some(mut journal) = journal else {
+                    return self.apply(Doubt::Hide(cause, slots), flaw);
+                };
+                Arc::make_mut(&mut journal).keys.retain(|key| contested.contains(&(key % 2)));
+                self.apply(Doubt::Settle(cause, journal, slots), flaw);
             }
             (Doubt::Settle(cause, journal, slots), _) => {
                 let fence = self.hidden.remove(&cause).unwrap_or(self.items);
@@ -356,11 +364,7 @@ impl Model {
         if !node.is_running {
             return;
         }
-        let mut doubts = node.epochs.advance(now);
-        doubts.extend(node.epochs.settle_lost_journals(|writer, since| {
-            node.origins.contested_slots(0..=1, writer, since).collect()
-        }));
-        for doubt in doubts {
+        for doubt in node.epochs.advance(now) {
             node.apply(doubt, self.flaw);
         }
         node.is_serving |= knows_all
