@@ -551,7 +551,7 @@ impl Epochs {
                 && let Some(bridge) = self.bridged.get_mut(&id).filter(|bridge| bridge.is_confirmed)
                 && !mem::replace(&mut bridge.is_hiding, true)
             {
-                let slots = epoch.terms.journaled.clone();
+                let slots = epoch.terms.slots();
                 self.doubts.push(Doubt::Contest {
                     epoch: id,
                     since: bridge.since,

@@ -188,12 +188,9 @@ impl Purging {
                 Doubt::Contest { epoch, since, journal, slots } => {
                     let cause = DoubtCause::Missed(*epoch);
                     let contested = self.trust.contested_slots(epoch.writer.node, *since);
-                    let slots = slots
-                        .iter()
-                        .filter(|&slot| {
-                            contested.binary_search(&slot).is_ok() && self.has_items(slot)
-                        })
-                        .collect();
+                    // Empty slots count too, because a worker may be about to store a value there.
+                    let slots =
+                        slots.iter().filter(|slot| contested.binary_search(slot).is_ok()).collect();
                     let Some(journal) = journal else {
                         has_dropped |= self.hide(cause, slots, fence, known);
                         continue;

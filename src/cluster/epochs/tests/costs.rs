@@ -1,7 +1,7 @@
 //! What faults cost. Dropping everything would satisfy the invariants too.
 
 use super::model::Step::{Crash, Heal, Isolate, RestoreSnapshot, Stall, Start, Stop, Trim, Write};
-use super::model::{ALL, Flaw, Model, PATIENCE, Step};
+use super::model::{ALL, Flaw, Model, PATIENCE, Set, Step};
 
 const SETTLE: (usize, Step) = (0, Step::Settle(ALL));
 const NOTHING: [usize; 0] = [];
@@ -90,10 +90,10 @@ fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values()
 }
 
 /// Node 0 has an old value of key 1. Node 1 has overwritten it, and node 3 keeps its journal.
-fn bridge_beside_a_keeper() -> Model {
+fn bridge_beside_a_keeper(journaled: Set) -> Model {
     let mut model = Model::new(4, Flaw::None);
     take_steps(&mut model, &[(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))]);
-    take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(ALL))]);
+    take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(journaled))]);
     let round = [(0, Step::Wait(PATIENCE / 6)), (0, Step::Exchange(100)), (3, Step::Exchange(100))];
     take_steps(&mut model, &round.repeat(4));
     take_steps(&mut model, &[(1, Write(1)), (0, Step::Evict(1))]);
@@ -104,7 +104,7 @@ fn bridge_beside_a_keeper() -> Model {
 
 #[test]
 fn a_bridge_hides_its_contested_slots_while_no_live_node_has_the_journal() {
-    let mut model = bridge_beside_a_keeper();
+    let mut model = bridge_beside_a_keeper(ALL);
     take_steps(&mut model, &[(1, Crash), (0, Step::Notice)]);
     assert_eq!(model.hits(0), [0, 1, 2, 3], "the keeper is about to close the epoch");
     take_steps(&mut model, &[(3, Step::Stall), (0, Step::Notice)]);
@@ -114,8 +114,15 @@ fn a_bridge_hides_its_contested_slots_while_no_live_node_has_the_journal() {
 }
 
 #[test]
+fn a_lost_journal_also_costs_a_bridge_the_contested_slots_that_were_not_journaled() {
+    let mut model = bridge_beside_a_keeper(0b01);
+    assert_eq!(model.run(&[(1, Crash), (3, Crash), (0, Step::Notice)]), None);
+    assert_eq!(model.hits(0), [0, 2]);
+}
+
+#[test]
 fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
-    let mut model = bridge_beside_a_keeper();
+    let mut model = bridge_beside_a_keeper(ALL);
     assert_eq!(model.run(&[(1, Crash), (3, Crash)]), None);
     assert_eq!(model.hits(0), [0, 2]);
 }
