@@ -50,6 +50,8 @@ pub(crate) struct History {
     operations: u64,
     refused: u64,
     unknown: u64,
+    /// Describes the first operation that was refused, or whose result is unknown.
+    first_refusal: Option<String>,
     /// What went wrong apart from the results of single keys.
     pub(crate) impossible: Vec<String>,
     /// Differences between the nodes at the end.
@@ -137,6 +139,12 @@ impl History {
                 if done.is_none() && form != Form::Noreply {
                     self.refused += u64::from(*ended != BatchResult::Unknown);
                     self.unknown += u64::from(*ended == BatchResult::Unknown);
+                    self.first_refusal.get_or_insert_with(|| {
+                        format!(
+                            "at {at_ms} ms client {client} was refused {command:?} of {key}, \
+                             after {waited_ms} ms: {ended:?}"
+                        )
+                    });
                 }
                 let operation = Operation {
                     client,
@@ -281,7 +289,11 @@ impl History {
                 self.flushes.len()
             );
         }
-        assert_enough(checked, self.seed);
+        assert!(is_enough(checked), "seed {}: too little was checked: {checked:?}", self.seed);
+    }
+
+    pub(crate) fn has_enough_to_check(&self) -> bool {
+        is_enough(self.verdict(false).checked)
     }
 
     /// Checks that all copies agree in the end, that none of them is an old value, and that no
@@ -305,9 +317,7 @@ impl History {
 
     /// Checks that nothing was refused and each request was done exactly once.
     pub(crate) fn check_exactly_once(mut self) {
-        if self.refused + self.unknown > 0 {
-            self.impossible.push("something was refused".into());
-        }
+        self.impossible.extend(self.first_refusal.take());
         self.check(true);
     }
 
@@ -324,9 +334,8 @@ impl History {
     }
 }
 
-/// Fails if too little was checked: such a run proves nothing.
-fn assert_enough(checked: Checked, seed: u64) {
+/// A run in which too little was checked proves nothing.
+fn is_enough(checked: Checked) -> bool {
     let Checked { reads, versions, cas_writes, increments, pieces, .. } = checked;
-    let enough = reads > 500 && versions > 500 && cas_writes > 10 && increments > 30 && pieces > 80;
-    assert!(enough, "seed {seed}: too little was checked: {checked:?}");
+    reads > 500 && versions > 500 && cas_writes > 10 && increments > 30 && pieces > 80
 }

@@ -160,6 +160,7 @@ impl<'a> Run<'a> {
             work_ms = work_ms.max(MOSTLY_READS_WORK_MS);
             clients.extend((0..plan.nodes).map(|node| (Client::new(node), None)));
         }
+        let mut is_extended = false;
         loop {
             self.world.step();
             fault.step(&mut self.world);
@@ -193,7 +194,12 @@ impl<'a> Run<'a> {
             let is_busy =
                 self.filler.client.is_busy() || clients.iter().any(|(client, _)| client.is_busy());
             if is_time_up && !is_busy {
-                return;
+                // Slow clients may have spent much of their time waiting for a failover.
+                if plan.mix == Mix::Even || is_extended || self.history.has_enough_to_check() {
+                    return;
+                }
+                work_ms *= 2;
+                is_extended = true;
             }
             let is_late = now_ms >= started + SETTLE_TIMEOUT_MS;
             assert!(!is_late, "seed {}: a request never finishes", self.seed);
