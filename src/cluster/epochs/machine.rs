@@ -542,12 +542,8 @@ impl Epochs {
                 || is_gone(id.writer) && epoch.terms.keeper.is_none_or(is_gone)
             {
                 self.learn(&epoch.written_off());
-            } else if epoch.state == EpochState::Abandoned
+            } else if self.is_journal_out_of_reach(epoch)
                 && !epoch.was_missed_by(&self.runs)
-                && epoch
-                    .terms
-                    .keeper
-                    .is_none_or(|keeper| self.live_run(keeper.node) != Some(keeper))
                 && let Some(bridge) = self.bridged.get_mut(&id).filter(|bridge| bridge.is_confirmed)
                 && !mem::replace(&mut bridge.is_hiding, true)
             {
@@ -566,6 +562,12 @@ impl Epochs {
             position < end_of(id.number)
                 && (position > end_of(id.number - 1) || self.contacts.contains_key(&id.writer.node))
         });
+    }
+
+    /// Whether neither the writer of an epoch nor its keeper is there to send the journal.
+    fn is_journal_out_of_reach(&self, epoch: &Epoch) -> bool {
+        epoch.state == EpochState::Abandoned
+            && epoch.terms.keeper.is_none_or(|keeper| self.live_run(keeper.node) != Some(keeper))
     }
 
     fn live_run(&self, node: NodeId) -> Option<RunId> {
