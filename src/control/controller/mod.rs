@@ -54,7 +54,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
-    ReadSharing, Repairs, ReplicationParts, Served, WorkInFlight, Worker,
+    ReadSharing, ReplicationParts, Served, WorkInFlight, Worker,
 };
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_telemetry::Clock;
@@ -119,7 +119,6 @@ pub struct Controller {
     authority: Arc<Authority>,
     work: WorkInFlight,
     peers: Arc<Peers>,
-    repairs: Arc<Repairs>,
     flushes: Arc<Flushes>,
     memory: Arc<MemoryLimit>,
     remotes: Arc<Remotes>,
@@ -199,7 +198,6 @@ impl Controller {
             authority: Arc::clone(&parts.authority),
             work: parts.work.clone(),
             peers: Arc::clone(&parts.peers),
-            repairs: Arc::clone(&parts.repairs),
             flushes: Arc::clone(&parts.flushes),
             memory: Arc::clone(&parts.memory),
             remotes: Arc::clone(&parts.remotes),
@@ -559,7 +557,7 @@ impl Controller {
         } else {
             self.work.barrier(Some(node))
         };
-        self.announces.add(link, call, barrier);
+        self.announces.add(link, call, barrier, now);
         self.acknowledge_announces();
         Ok(())
     }
@@ -680,13 +678,8 @@ impl Controller {
     }
 
     fn acknowledge_announces(&mut self) {
-        let membership = self.reconciler.known().membership();
-        self.announces.acknowledge(
-            self.worker.router(),
-            &self.repairs.stale,
-            membership,
-            &mut self.out,
-        );
+        let now = self.clock.now();
+        self.announces.acknowledge(self.worker.router(), &self.reconciler, now, &mut self.out);
     }
 
     fn check_links(&mut self) -> Result<(), RingError> {

@@ -2,11 +2,17 @@
 //! one only when no work by the earlier state is left here.
 
 use crate::effects::EffectQueue;
-use crate::knowledge::membership::Membership;
+use crate::reconciler::Reconciler;
 use crate::transmit::ControlReply;
 use ringcached_links::Link;
-use ringcached_replication::{Barrier, Router, StaleSlots};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Barrier, Router};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an announce may wait for a sync before it is refused. If its node is about to serve, nobody
+/// executes for that node's slots in the meantime.
+const SYNC_WAIT: Duration = Duration::from_secs(1);
 
 /// The announces that this node has applied, but not acknowledged yet.
 #[derive(Debug, Default)]
@@ -18,6 +24,7 @@ pub(crate) struct PendingAnnounces {
 struct PendingAnnounce {
     link: Arc<Link>,
     call: u32,
+    received: Timestamp,
     /// The work that must end before the call is acknowledged.
     barrier: Barrier,
 }
@@ -28,30 +35,44 @@ impl PendingAnnounces {
     }
 
     /// Adds an announce, which replaces the one before it from the same node.
-    pub(crate) fn add(&mut self, link: &Arc<Link>, call: u32, barrier: Barrier) {
+    pub(crate) fn add(
+        &mut self,
+        link: &Arc<Link>,
+        call: u32,
+        barrier: Barrier,
+        received: Timestamp,
+    ) {
         self.announces.retain(|other| other.link.node() != link.node());
-        self.announces.push(PendingAnnounce { link: Arc::clone(link), call, barrier });
+        self.announces.push(PendingAnnounce { link: Arc::clone(link), call, received, barrier });
     }
 
-    /// Acknowledges announces once all earlier work of this node has ended.
+    /// Answers announces once all earlier work of this node has ended.
     pub(crate) fn acknowledge(
         &mut self,
         router: &Router,
-        stale: &StaleSlots,
-        membership: &Membership,
+        reconciler: &Reconciler,
+        now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        // Calls that could not be sent count as ended, and their slots are marked stale. A node
-        // that shuts down is not synced. Any other may become the primary of keys that an absent
-        // reader still mirrors.
-        let is_over = |PendingAnnounce { link, barrier, .. }: &mut PendingAnnounce| {
+        let membership = reconciler.known().membership();
+        self.announces.retain_mut(|PendingAnnounce { link, call, received, barrier }| {
             let node = link.node();
             let is_shutting_down = membership.shutdown_generation(node) == Some(link.generation());
-            barrier.is_over()
-                && (is_shutting_down || stale.is_synced(node) && !router.has_absent_reader())
-        };
-        for PendingAnnounce { link, call, .. } in self.announces.extract_if(.., is_over) {
-            out.reply(&link, ControlReply::Accept(call));
-        }
+            // The node may become the primary of keys that an absent reader still mirrors.
+            if !barrier.is_over() || !is_shutting_down && router.has_absent_reader() {
+                return true;
+            }
+            // Calls that could not be sent count as ended, and their slots are marked stale. A node
+            // that shuts down is not synced.
+            let answer = if is_shutting_down || reconciler.has_caught_up(node) {
+                ControlReply::Accept(*call)
+            } else if now >= *received + SYNC_WAIT {
+                ControlReply::Refuse(*call)
+            } else {
+                return true;
+            };
+            out.reply(link, answer);
+            false
+        });
     }
 }

@@ -59,6 +59,10 @@ impl Joiner {
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
+        if reconciler.known().own().is_return_refused() {
+            // That withdraws the announcement, so the other owners serve until this one has caught up.
+            reconciler.forget_syncs();
+        }
         let known = reconciler.known();
         let (Lifecycle::Joining(_) | Lifecycle::Announcing(..)) = known.lifecycle() else {
             return Ok(());

@@ -322,7 +322,7 @@ impl RingFollower {
         }
         self.receivers.extend(reconciler.start_phase_work(phase, transfers, fingerprint_before));
         if has_missed_phases {
-            reconciler.make_up_for_missed_phases();
+            reconciler.make_up_for_missed_phases(fingerprint_before);
         }
         Ok(())
     }

@@ -148,6 +148,12 @@ impl EpochRecorder {
         for_journals.max(self.handles.min_nodes_for_writes)
     }
 
+    /// Asks some nodes to sync this one again.
+    pub(crate) fn ask_for_refills(&mut self, is_asked: impl Fn(NodeId) -> bool) {
+        self.refills += 1;
+        self.epochs.ask_for_refills(is_asked);
+    }
+
     /// How often this node has asked to be synced again.
     pub(crate) fn refills(&self) -> u64 {
         self.refills
@@ -269,8 +275,7 @@ impl EpochRecorder {
         }
 
         if has_dropped || !turned_away.is_empty() {
-            self.refills += 1;
-            self.epochs.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
+            self.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
         }
         if !doubts.is_empty() {
             // An absent node may have gained slots.

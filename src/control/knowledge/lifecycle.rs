@@ -243,6 +243,10 @@ impl Join {
         self.synced_by.remove(&node);
     }
 
+    pub(crate) fn forget_syncs(&mut self) {
+        self.synced_by.clear();
+    }
+
     pub(crate) fn troubles(&self) -> &[Box<str>] {
         &self.troubles
     }
@@ -252,7 +256,7 @@ impl Join {
     }
 
     /// Whether the node must announce again that it joins, because a reply may have been lost. The
-    /// wait doubles each time, since every announce restarts the sync at the peers.
+    /// wait doubles each time.
     pub(crate) fn must_reannounce(&mut self, now: Timestamp) -> bool {
         let is_due = now >= self.reannounce_at;
         if is_due {

@@ -178,6 +178,12 @@ impl OwnState {
         self.answered_announcement().map(|last| last.answers.are_all_met() && last.called == *peers)
     }
 
+    /// Whether this node has announced that it serves, and some peer has refused or failed to answer.
+    pub(crate) fn is_return_refused(&self) -> bool {
+        matches!(self.lifecycle, Lifecycle::Announcing(_, NodeState::Serving))
+            && self.answered_announcement().is_some_and(|last| !last.answers.are_all_met())
+    }
+
     /// The info by which the peers know this node. It is ahead of [`OwnState::info`] once they have
     /// all accepted that the node is about to serve.
     pub(crate) fn info_at_peers(&self) -> &NodeInfo {

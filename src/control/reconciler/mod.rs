@@ -613,10 +613,14 @@ impl Reconciler {
         }
     }
 
-    /// Passes on what was written here while this node missed phases.
-    pub(crate) fn make_up_for_missed_phases(&mut self) {
+    /// Passes on what was written here while this node missed phases, and asks for what it has gained.
+    pub(crate) fn make_up_for_missed_phases(&mut self, fingerprint_before: u64) {
         self.recorder.stop();
         self.syncs.sync_all(&self.known);
+        if fingerprint_before != self.known.ring_fingerprint() && self.known.owns(self.known.me()) {
+            // Peers may have sent the new slots already, when this node had no use for them.
+            self.recorder.ask_for_refills(|_| true);
+        }
     }
 
     /// Records that another coordinator sends the ring that this node already applies.
@@ -632,6 +636,18 @@ impl Reconciler {
         {
             join.record_sync(node, by);
         }
+    }
+
+    /// Makes this node wait until all peers say once more that they have synced it.
+    pub(crate) fn forget_syncs(&mut self) {
+        if let Some(join) = self.known.own_mut().join_mut() {
+            join.forget_syncs();
+        }
+    }
+
+    /// See [`PeerSyncs::has_caught_up`].
+    pub(crate) fn has_caught_up(&self, node: NodeId) -> bool {
+        self.syncs.has_caught_up(node)
     }
 
     /// See [`PeerSyncs::ensure_sync_if_joining`].

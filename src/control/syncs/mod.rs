@@ -5,7 +5,7 @@ pub(crate) mod slot_sync;
 
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
-use ringcached_cluster::{MemberChange, MemberChangeKind};
+use ringcached_cluster::{Fitness, MemberChange, MemberChangeKind, NodeState};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Repairs, Router};
 use ringcached_ring::NodeId;
@@ -22,6 +22,31 @@ pub(crate) struct PeerSyncs {
     sync: SlotSync,
     /// Peers that this node has begun to sync, with their generations.
     begun: BTreeMap<NodeId, u64>,
+    /// The last join of each live peer for which a sync has begun.
+    joins: BTreeMap<NodeId, JoinId>,
+}
+
+/// What stays the same when a node merely repeats that it is joining.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct JoinId {
+    generation: u64,
+    /// Changes if the node has served in between.
+    serves_since: u64,
+    fitness: Fitness,
+    ring: u64,
+}
+
+impl JoinId {
+    /// None unless the node is joining.
+    fn of(node: NodeId, known: &Knowledge) -> Option<Self> {
+        let info = known.members().current_info(node)?;
+        (info.state == NodeState::Joining).then(|| Self {
+            generation: info.generation,
+            serves_since: info.serves_since,
+            fitness: info.fitness,
+            ring: known.ring_fingerprint(),
+        })
+    }
 }
 
 /// What the syncs need to know of the join and of ring changes.
@@ -40,12 +65,18 @@ impl PeerSyncs {
             router: Rc::clone(router),
             sync,
             begun: BTreeMap::new(),
+            joins: BTreeMap::new(),
         }
     }
 
     /// Whether no node is known to lack anything.
     pub(crate) fn is_idle(&self) -> bool {
         self.sync.is_idle()
+    }
+
+    /// See [`SlotSync::has_caught_up`].
+    pub(crate) fn has_caught_up(&self, node: NodeId) -> bool {
+        self.sync.has_caught_up(node)
     }
 
     /// Syncs all live peers, because they may lack any data.
@@ -57,7 +88,9 @@ impl PeerSyncs {
 
     /// Syncs each new or restarted peer in full.
     pub(crate) fn sync_new_peers(&mut self, known: &Knowledge) {
-        for node in known.membership().live_others() {
+        let live = known.membership().live_others();
+        self.joins.retain(|node, _| live.binary_search(node).is_ok());
+        for node in live {
             let generation = known.members().find(node).map_or(0, |member| member.generation);
             if self.begun.insert(node, generation) != Some(generation) {
                 self.sync_peer(node, known);
@@ -77,28 +110,29 @@ impl PeerSyncs {
         }
     }
 
-    /// Syncs a peer that joins, unless a sync of its present generation is already under way.
+    /// Syncs a peer that joins, but only once for each join. The peer takes its slots back as soon as
+    /// everybody has synced it, and their requests would have to wait for a second sync.
     pub(crate) fn ensure_sync_if_joining(&mut self, node: NodeId, known: &Knowledge) {
         let membership = known.membership();
-        if membership.is_joining(node)
-            && !membership.has_shut_down(node)
-            && !self.sync.update_repeated_join(
-                node,
-                membership.info_version(node),
-                known.ring_fingerprint(),
-            )
-        {
+        let Some(join) = JoinId::of(node, known).filter(|_| !membership.has_shut_down(node)) else {
+            return;
+        };
+        let announced = membership.info_version(node);
+        if self.joins.get(&node) == Some(&join) {
+            self.sync.notify_when_synced(node, announced, join.ring);
+        } else {
             self.sync_peer(node, known);
         }
     }
 
     fn sync_peer(&mut self, node: NodeId, known: &Knowledge) {
+        self.joins.extend(JoinId::of(node, known).map(|join| (node, join)));
         self.sync.sync_node(node, known.membership().info_version(node), known.ring_fingerprint());
     }
 
     /// Sends a node whatever it lacks of the slots that both keep.
     pub(crate) fn refill(&mut self, node: NodeId) {
-        self.transfer(node, self.router.slots_kept_with(node));
+        self.sync.catch_up(node, self.router.slots_kept_with(node));
     }
 
     /// Sends a node these slots, as far as they differ.

@@ -15,7 +15,7 @@ use ringcached_replication::{
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -44,6 +44,8 @@ pub(crate) struct SlotSync {
     /// Nodes that wait for the message that they are synced, with the version of their announced
     /// info and the ring by which they own their slots.
     to_notify: BTreeMap<NodeId, (InfoVersion, u64)>,
+    /// Nodes that may not take over any slots until their present sync is done.
+    catching_up: BTreeSet<NodeId>,
     check: PeriodicCheck,
     /// Whether the copies may have come apart since the last check began.
     is_check_wanted: bool,
@@ -88,6 +90,7 @@ impl SlotSync {
             clock: Arc::clone(clock),
             comparisons: BTreeMap::new(),
             to_notify: BTreeMap::new(),
+            catching_up: BTreeSet::new(),
             check,
             is_check_wanted: false,
         }
@@ -97,12 +100,32 @@ impl SlotSync {
     pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
         // Slots that the node is only about to own are transferred by the plan of the ring change,
         // each from one owner.
-        self.schedule_sync(node, self.router.slots_of(node));
+        self.catch_up(node, self.router.slots_of(node));
+        self.notify_when_synced(node, announced, ring);
+    }
+
+    pub(crate) fn notify_when_synced(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
         self.to_notify.insert(node, (announced, ring));
+    }
+
+    /// Syncs slots that a node needs before it may serve.
+    pub(crate) fn catch_up(&mut self, node: NodeId, slots: Vec<u32>) {
+        self.schedule_sync(node, slots);
+        self.catching_up.insert(node);
+    }
+
+    /// Whether a node has what it needs in order to serve. It may still be receiving the additional
+    /// copies that a new ring or a namespace gives it.
+    pub(crate) fn has_caught_up(&self, node: NodeId) -> bool {
+        let stale = &self.repairs.stale;
+        stale.is_synced(node) || !self.catching_up.contains(&node) && !stale.has_missed(node)
     }
 
     /// Syncs these slots of a node, as far as they differ.
     pub(crate) fn schedule_sync(&mut self, node: NodeId, slots: Vec<u32>) {
+        if self.repairs.stale.is_synced(node) {
+            self.catching_up.remove(&node);
+        }
         // The digests so far may come from an earlier generation.
         self.stop_comparison(node);
         self.repairs.transfers.start_over(node);
@@ -122,26 +145,10 @@ impl SlotSync {
         self.is_check_wanted = true;
     }
 
-    /// Handles a repeated join of a node. If a sync for this generation and ring is already in progress,
-    /// only the announced node info is updated, because the node has lost nothing since. Returns
-    /// whether that is the case.
-    pub(crate) fn update_repeated_join(
-        &mut self,
-        node: NodeId,
-        announced: InfoVersion,
-        ring: u64,
-    ) -> bool {
-        let Some((known, begun_by)) = self.to_notify.get_mut(&node) else { return false };
-        let is_same = known.generation == announced.generation && *begun_by == ring;
-        if is_same {
-            *known = announced.max(*known);
-        }
-        is_same
-    }
-
     /// Forgets a node that is no longer a member.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.to_notify.remove(&node);
+        self.catching_up.remove(&node);
         self.stop_comparison(node);
     }
 

@@ -1,9 +1,11 @@
-//! A node that returns with its memory is sent only what it lacks.
+//! A node that returns with its memory is sent only what it lacks, and requests never wait long for that.
 
 use crate::harness::client::Client;
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::{FIVE, THREE};
+use ringcached_cluster::NodeState;
+use ringcached_replication::Repairs;
 
 const KEYS: usize = 600;
 const CHANGED: usize = 12;
@@ -114,5 +116,100 @@ fn a_returning_node_does_not_resurrect_flushed_items() {
             }
         }
         assert_eq!(world.replica_differences(), Vec::<String>::new());
+    }
+}
+
+const RESTARTED: usize = 4;
+
+fn repairs(world: &World, node: usize) -> &Repairs {
+    &world.nodes[node].up.as_ref().unwrap().parts.repairs
+}
+
+fn is_serving_again(world: &World) -> bool {
+    world.nodes[RESTARTED].up.as_ref().unwrap().controller.info().state == NodeState::Serving
+}
+
+/// Five nodes, of which one has restarted. All but node 0 have synced it, and all transfers are paused.
+fn waiting_for_the_last_sync(namespaces: &'static str) -> World {
+    let mut world = World::new(1, &Plan { nodes: 5, namespaces, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 1, "at the start");
+    (0..100).for_each(|number| set(&mut world, number, "old"));
+    world.stop(RESTARTED);
+    wait_until(&mut world, "the stop", |world| world.nodes[RESTARTED].up.is_none());
+    repairs(&world, 0).transfers.pause();
+    world.start(RESTARTED, true);
+    advance(&mut world, 1500);
+    for node in 1..RESTARTED {
+        assert!(repairs(&world, node).stale.is_synced(id(RESTARTED)));
+        repairs(&world, node).transfers.pause();
+    }
+    assert!(!is_serving_again(&world));
+    world
+}
+
+#[test]
+fn a_node_that_repeats_its_join_is_not_synced_twice() {
+    let mut world = waiting_for_the_last_sync("");
+    advance(&mut world, 3000);
+    repairs(&world, 0).transfers.resume();
+    wait_until(&mut world, "the node to serve", is_serving_again);
+}
+
+/// New settings take effect as soon as all nodes say that they serve.
+#[test]
+fn a_returning_node_does_not_wait_for_the_copies_that_new_settings_add() {
+    let mut world = waiting_for_the_last_sync("default,copies=1");
+    world.configure_namespaces("default,copies=all");
+    advance(&mut world, 300);
+    // The settings then reach the peers before the node has heard from all of them.
+    world.stall_link(2, RESTARTED);
+    repairs(&world, 0).transfers.resume();
+    wait_until(&mut world, "the namespaces", World::has_wanted_namespaces);
+    world.resume_link(2, RESTARTED);
+    wait_until(&mut world, "the node to serve", is_serving_again);
+}
+
+#[test]
+fn other_owners_keep_serving_if_a_returning_node_falls_behind_again() {
+    let mut world = waiting_for_the_last_sync("");
+    world.cut_links(1, RESTARTED);
+    let has_missed_a_write = (0..100).any(|number| {
+        ask(&mut world, &mut Client::new(1), &format!("delete key-{number}\r\n"));
+        repairs(&world, 1).stale.has_missed(id(RESTARTED))
+    });
+    assert!(has_missed_a_write);
+    world.heal();
+    advance(&mut world, 1000);
+    repairs(&world, 0).transfers.resume();
+    let until = world.now_ms() + 6000;
+    while world.now_ms() < until {
+        (100..200).for_each(|number| set(&mut world, number, "new"));
+    }
+    assert!(!is_serving_again(&world));
+
+    (1..RESTARTED).for_each(|node| repairs(&world, node).transfers.resume());
+    wait_until_settled(&mut world, 1, "at the end");
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
+
+/// One of the slow nodes is the coordinator, so the new ring arrives late.
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_missed_a_ring_change_gets_the_items_of_its_new_slots() {
+    for slow in 0..3 {
+        let mut world = World::new(1, &Plan { nodes: 5, grace_ms: 900_000, ..Plan::DEFAULT });
+        wait_until_settled(&mut world, 1, "at the start");
+        (0..KEYS).for_each(|number| set(&mut world, number, "old"));
+        world.stall(4, 30_000);
+        advance(&mut world, 10_000);
+        world.drain(3);
+        wait_until(&mut world, "the drain", |world| world.nodes[3].up.is_none());
+        assert!(world.is_stalled(4));
+        world.stall_link(slow, 4);
+        wait_until(&mut world, "the end of the stall", |world| !world.is_stalled(4));
+        advance(&mut world, 1500);
+        world.resume_link(slow, 4);
+        wait_until_settled(&mut world, 1, "at the end");
+        assert_eq!(world.replica_differences(), Vec::<String>::new(), "node {slow} was slow");
     }
 }
