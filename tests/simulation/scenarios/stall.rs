@@ -150,12 +150,15 @@ fn writes_resume_soon_after_a_stalled_primary_is_declared_down() {
         wait_until_settled(&mut world, seed, "at the start");
         world.has_delay_spikes = false;
         advance(&mut world, 500 + seed * 37);
-        let key = key_owned_by(&world, 2, 1);
+        // With so few slots, a given pair of eight nodes may not share any.
+        let mut keys = (0..1000).map(|number| format!("key-{number}"));
+        let key = keys.find(|key| owners(&world, key)[0] == 2).unwrap();
+        let heir = owners(&world, &key)[1];
         world.stall(2, 30_000);
         let from = world.now_ms();
         let set = format!("set {key} 0 0 1\r\nx\r\n");
         let members =
-            |world: &World| world.nodes[1].up.as_ref().unwrap().controller.members().clone();
+            |world: &World| world.nodes[heir].up.as_ref().unwrap().controller.members().clone();
         while members(&world).iter().all(|(_, member)| member.is_live()) {
             world.step();
             assert!(world.now_ms() < from + 5000, "seed {seed}: the stall is not detected");
