@@ -31,6 +31,7 @@ pub(super) struct Contact {
     trusted_from: Option<u64>,
     has_taken_values: bool,
     refills: u64,
+    refills_at_start: u64,
     /// Its last report had nothing new for the log after this many changes.
     level_at: Option<u64>,
     /// The changes of the log and the facts by which `trusted_from` was last decided. Like `level_at`, it
@@ -55,6 +56,14 @@ pub(super) const REPORT_PAUSE_MS: u64 = 500;
 const RECORDS_BYTES_HIGH: usize = 256 << 10;
 
 impl Contact {
+    pub(super) fn new(refills: u64) -> Self {
+        Self { refills, refills_at_start: refills, ..Self::default() }
+    }
+
+    pub(super) fn refills(&self) -> u64 {
+        self.refills
+    }
+
     pub(super) fn heard(&self) -> Option<&EpochReport> {
         self.heard.as_ref()
     }
@@ -77,7 +86,7 @@ impl Contact {
     pub(super) fn receive(&mut self, report: EpochReport, me: RunId) -> bool {
         match self.heard() {
             Some(last) if last.runs != report.runs => {
-                *self = Self { facts: self.facts, ..Self::default() }
+                *self = Self { facts: self.facts, ..Self::new(self.refills) }
             }
             Some(last) if last.sequence >= report.sequence => return false,
             _ => {}
@@ -180,7 +189,7 @@ impl Contact {
     }
 
     pub(super) fn has_heard_of_refills(&self) -> bool {
-        self.refills == 0
+        self.refills == self.refills_at_start
             || self
                 .told
                 .as_ref()

@@ -43,6 +43,9 @@ pub struct Epochs {
     /// The open epochs during which this node has trusted an absent one.
     bridged: BTreeMap<EpochId, Bridge>,
     contacts: BTreeMap<NodeId, Contact>,
+    /// Where a new contact starts to count its refills: above all contacts that have ended. The other node
+    /// may not have noticed the break, and may have begun a sync on the old terms. It then repeats it.
+    first_refills: u64,
     founding: Option<Founding>,
     peers: Standings,
     asleep_since: Option<Timestamp>,
@@ -135,6 +138,7 @@ impl Epochs {
             bridged: BTreeMap::new(),
             contacts: BTreeMap::new(),
             founding: None,
+            first_refills: 0,
             peers: Standings::new(),
             asleep_since: None,
             is_unheard: false,
@@ -328,11 +332,18 @@ impl Epochs {
             own.is_shared = true;
         }
         let mut before = mem::take(&mut self.contacts);
+        let generations: BTreeMap<NodeId, u64> =
+            live.iter().map(|&(node, facts)| (node, facts.generation)).collect();
+        for (node, contact) in &before {
+            if generations.get(node) != Some(&contact.facts.generation) {
+                self.first_refills = self.first_refills.max(contact.refills() + 1);
+            }
+        }
         for &(node, facts) in live {
             let mut contact = before
                 .remove(&node)
                 .filter(|known| known.facts.generation == facts.generation)
-                .unwrap_or_default();
+                .unwrap_or_else(|| Contact::new(self.first_refills));
             contact.facts = facts;
             self.contacts.insert(node, contact);
         }

@@ -34,7 +34,7 @@ pub const OWN_RUNS_MAX: usize = 8;
 /// The part of a report that is sent as soon as it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTerms {
-    /// Rises when the sender has dropped items, or turned values away, that a sync may bring back.
+    /// Rises when the sender has dropped items, or may have turned values away, that a sync can bring back.
     pub refills: u64,
     /// The ring that the sender follows, as long as the receiver doesn't count it as present.
     pub ring: Option<u64>,

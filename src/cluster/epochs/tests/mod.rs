@@ -4,6 +4,7 @@
 
 mod costs;
 mod model;
+mod refills;
 mod room;
 mod search;
 mod shrink;
