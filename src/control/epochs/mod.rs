@@ -268,6 +268,9 @@ impl EpochRecorder {
         let doubts = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
+        if !doubts.is_empty() {
+            trust.doubt_misses(now);
+        }
         let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
         trust.set_bridged_epochs(&self.epochs);
         if !trust.is_bridge() {

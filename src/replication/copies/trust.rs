@@ -20,6 +20,8 @@ pub struct Trust {
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
     turned_away: Published<BTreeSet<NodeId>>,
+    /// The Unix time in milliseconds until which this node [doubts its misses](Trust::doubt_misses).
+    doubts_misses_until: AtomicU64,
     /// Whether this node hears two others that have lost each other.
     is_bridge: AtomicBool,
     /// By slot, because a bridge records the origin of every value.
@@ -42,6 +44,10 @@ struct BridgedEpoch {
 /// Enough for workers to meet rarely, and few enough to search quickly.
 const ORIGIN_SHARDS: usize = 32;
 
+/// Long enough for the reports by which two nodes come to trust each other again. A real miss is delayed
+/// by at most this much, and only while its primary doesn't answer.
+const DOUBTFUL_MISSES_MS: u64 = 1000;
+
 impl Trust {
     /// The sequence of this node's last reports. Read it before the items that are sent with it.
     #[inline]
@@ -57,13 +63,25 @@ impl Trust {
 
     /// Whether to store the values that a node has read after this report. If not, it is asked for
     /// them again later. A node that gossip has yet to report may have missed anything.
-    pub fn admits(&self, node: NodeId, sequence: u64) -> bool {
+    pub fn admits(&self, node: NodeId, sequence: u64, now: Timestamp) -> bool {
         let from = self.from_sequence.load().get(&node).copied().flatten();
         let admits = from.is_some_and(|from| sequence >= from);
         if !admits && !self.turned_away.load().contains(&node) {
             self.turned_away.update(|nodes| nodes.insert(node));
+            self.doubt_misses(now);
         }
         admits
+    }
+
+    /// Call it before this node drops or turns away values that their primary may still have. That
+    /// happens as two nodes get back in touch, when reads are likely to be hedged.
+    pub fn doubt_misses(&self, now: Timestamp) {
+        self.doubts_misses_until.fetch_max(now.unix_ms() + DOUBTFUL_MISSES_MS, Ordering::AcqRel);
+    }
+
+    /// Whether this node must not report a miss in place of the primary.
+    pub(crate) fn doubts_misses(&self, now: Timestamp) -> bool {
+        now.unix_ms() < self.doubts_misses_until.load(Ordering::Acquire)
     }
 
     /// Whether this node hears two others that have lost each other.
@@ -83,7 +101,7 @@ impl Trust {
         now: Timestamp,
     ) -> bool {
         self.origins[slot as usize % ORIGIN_SHARDS].locked().add(node, slot, now);
-        self.admits(node, sequence)
+        self.admits(node, sequence, now)
     }
 
     /// All [`Origins::contested_slots`], in order and once each.
@@ -210,8 +228,17 @@ mod tests {
     fn only_values_that_a_known_node_has_read_after_catching_up_are_taken() {
         let trust = Trust::default();
         trust.set_peers([(NodeId(1), Some(5)), (NodeId(2), None)].into(), false);
-        let admits = |(node, sequence)| trust.admits(NodeId(node), sequence);
+        let admits = |(node, sequence)| trust.admits(NodeId(node), sequence, Timestamp::default());
         assert_eq!([(1, 5), (1, 4), (2, 9), (3, 9)].map(admits), [true, false, false, false]);
+    }
+
+    #[test]
+    fn misses_are_doubted_for_a_second_after_the_first_value_is_turned_away() {
+        let trust = Trust::default();
+        let at = Timestamp::from_unix_ms;
+        assert!(!trust.doubts_misses(at(0)));
+        assert!(!trust.admits(NodeId(1), 1, at(0)) && !trust.admits(NodeId(1), 1, at(500)));
+        assert_eq!([999, 1000].map(|ms| trust.doubts_misses(at(ms))), [true, false]);
     }
 
     #[test]

@@ -98,7 +98,7 @@ impl CopyReceiver {
         if !self.worker.router().accepts_copies_from(link.node()) {
             return (CopyOutcome::Refused, Vec::new());
         }
-        let is_trusted = self.trust.admits(link.node(), message.sequence);
+        let is_trusted = self.trust.admits(link.node(), message.sequence, now);
         let mut executor = Executor::new(&self.worker);
         let mut worst = CopyOutcome::Accepted;
         let mut late = Vec::new();

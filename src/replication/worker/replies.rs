@@ -171,18 +171,19 @@ impl<'a> ReplyBuilder<'a> {
                 request.reads() && router.owns(placed) && router.has_read_lease(placed)
             }
             Role::HedgedRead => {
-                request.reads() && router.may_read_copy(placed) && !self.is_withheld(request)
+                request.reads() && router.may_read_copy(placed) && !self.is_doubtful_miss(request)
             }
         }
     }
 
-    /// Whether this owner is not meant to have the item, so that a miss here would say nothing.
-    fn is_withheld(&self, request: &Request<'_>) -> bool {
+    /// Whether this owner lacks an item that it is not meant to have, or may just have dropped.
+    fn is_doubtful_miss(&self, request: &Request<'_>) -> bool {
         let copies = self
             .worker
             .namespaces
             .table(|table| table.policy(table.of_key(request.key.bytes())).copies);
-        copies == Copies::One && self.executor.peek(request.key).is_none()
+        (copies == Copies::One || self.worker.trust.doubts_misses(self.worker.now()))
+            && self.executor.peek(request.key).is_none()
     }
 
     /// The length of the value that the reply would have at the moment.

@@ -1,7 +1,7 @@
 //! A node that accepts requests and never answers.
 
-use crate::harness::client::Client;
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 
 use ringcached_cluster::ReadFrom;
@@ -124,5 +124,35 @@ fn writes_go_to_the_primary_while_the_breaker_is_open() {
         }
     };
     let expected = format!("STORED\r\nVALUE {key} 0 1\r\ny\r\nEND\r\n");
-    assert_eq!(answer, crate::harness::client::BatchResult::Answer(expected));
+    assert_eq!(answer, BatchResult::Answer(expected));
+}
+
+#[test]
+fn a_replica_that_has_just_dropped_a_key_leaves_its_reads_to_the_primary() {
+    let mut world = three_nodes(1);
+    let key = key_owned_by(&world, 1, 0);
+    let set = format!("set {key} 0 0 1\r\nx\r\n");
+    assert_eq!(ask(&mut world, &mut Client::new(1), &set), "STORED\r\n");
+    world.cut_links(0, 1);
+    wait_until(&mut world, "writes to be journaled", |world| {
+        !world.nodes[1].up.as_ref().unwrap().parts.journal.slots().is_empty()
+    });
+    ask(&mut world, &mut Client::new(1), &set);
+    world.nodes[1].up.as_ref().unwrap().parts.repairs.transfers.pause();
+    world.heal();
+    wait_until(&mut world, "the drop", |world| {
+        world.nodes[0].up.as_ref().unwrap().parts.store.stats().items == 0
+    });
+
+    world.stall_link(1, 0);
+    let mut client = Client::new(0);
+    assert_eq!(client.begin(&mut world, &format!("get {key}\r\n")), None);
+    for _ in 0..200 {
+        world.step();
+        assert_eq!(client.poll(&world), None);
+    }
+    world.resume_link(1, 0);
+    advance(&mut world, 100);
+    let hit = format!("VALUE {key} 0 1\r\nx\r\nEND\r\n");
+    assert_eq!(client.poll(&world), Some(BatchResult::Answer(hit)));
 }
