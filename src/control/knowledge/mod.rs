@@ -210,8 +210,13 @@ impl Knowledge {
     /// Whether more than half of the owners are silent, so that it is probably this node that is cut off.
     pub(crate) fn is_outnumbered(&self) -> bool {
         let owners = self.rings().map_or(&[][..], RingState::read_nodes);
-        let members = owners.iter().filter_map(|owner| self.members().find(owner.id));
-        2 * members.filter(|member| member.liveness != Liveness::Alive).count() > owners.len()
+        // Gossip may not have suspected all of them yet, so unanswered calls count too.
+        let a_while_ago = self.clock.now() - self.detection_time / 4;
+        let is_silent = |node| {
+            self.members().find(node).is_some_and(|member| member.liveness != Liveness::Alive)
+                || self.peers.get(node).is_some_and(|peer| peer.is_silent(a_while_ago))
+        };
+        2 * owners.iter().filter(|owner| is_silent(owner.id)).count() > owners.len()
     }
 
     /// The coordinator, as far as this node knows.
