@@ -244,7 +244,7 @@ impl EpochRecorder {
 
     fn update_contacts(&mut self, known: &Knowledge) {
         let membership = known.membership();
-        let facts = |&NodeInfo { node, generation, .. }: &NodeInfo| {
+        let facts = |(node, generation)| {
             let executes = membership.can_execute(node);
             let is_in_reach =
                 known.is_linked(node) || executes && !self.handles.peers.is_unreachable(node);
@@ -260,7 +260,18 @@ impl EpochRecorder {
                 },
             )
         };
-        self.epochs.set_contacts(&membership.live_infos().map(facts).collect::<Vec<_>>());
+        let mut live: Vec<_> =
+            membership.live_infos().map(|info| (info.node, info.generation)).collect();
+        // A node's new generation may arrive before its info. If it counted as gone meanwhile, its epoch
+        // would be abandoned, and the nodes that have missed it would hide their items.
+        live.extend(self.epochs.trust().filter_map(|(node, _)| {
+            let member = known.members().find(node)?;
+            let lacks_info =
+                member.is_live() && member.is_compatible() && member.current_info().is_none();
+            lacks_info.then_some((node, member.generation))
+        }));
+        live.sort_unstable();
+        self.epochs.set_contacts(&live.into_iter().map(facts).collect::<Vec<_>>());
     }
 
     fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
