@@ -457,3 +457,15 @@ fn a_node_that_returns_gets_no_copies_on_the_links_of_its_last_generation() {
     controller.handle_linked(&link(2)).unwrap();
     assert!(!parts.view.reader().view().roster().is_unavailable(node));
 }
+
+/// Otherwise its open epoch would be abandoned.
+#[test]
+fn a_peer_stays_in_contact_while_the_info_of_its_new_generation_is_missing() {
+    let (mut controller, ..) = with_peer();
+    controller.reconciler.advance_epochs(&mut controller.out);
+    let generation = info(OTHER).generation + 1;
+    let notice = LivenessNotice { node: OTHER, generation, incarnation: 0, cause: Cause::Itself };
+    controller.handle_event(&MemberEvent::Alive(notice), NOW).unwrap();
+    controller.reconciler.advance_epochs(&mut controller.out);
+    assert!(controller.reconciler.recorder().epochs().has_contact(OTHER, generation));
+}

@@ -1,9 +1,11 @@
 //! A minority of the nodes is cut off and returns. Clients use only the majority, so every
 //! acknowledged write stays readable: the minority took no writes.
 
-use crate::harness::client::Client;
+use super::circuit_breaker::key_owned_by;
+use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
-use crate::harness::world::World;
+use crate::harness::world::{World, id};
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent};
 use ringcached_gossip::GossipConfig;
 
 /// How the minority is cut off.
@@ -296,4 +298,26 @@ fn check_requests_in_flight(seed: u64) {
 #[ignore = "full suite"]
 fn no_request_from_before_a_partition_arrives_after_it() {
     (0..12).for_each(check_requests_in_flight);
+}
+
+/// If the write were journaled, the majority would lose its key at the heal.
+#[test]
+fn an_isolated_node_fails_its_waiting_writes_before_it_suspects_all_peers() {
+    let mut world = World::new(1, &Plan::DEFAULT);
+    wait_until_settled(&mut world, 1, "at the start");
+    let set = format!("set {} 0 0 1\r\nx\r\n", key_owned_by(&world, 1, 0));
+    world.stall_link(0, 1);
+    world.stall_link(2, 1);
+    let mut client = Client::new(1);
+    assert_eq!(client.begin(&mut world, &set), None);
+    advance(&mut world, 2000);
+
+    let now = world.now_at(1);
+    let controller = &mut world.nodes[1].up.as_mut().unwrap().controller;
+    let generation = controller.members().find(id(0)).unwrap().generation;
+    let notice = LivenessNotice { node: id(0), generation, incarnation: 0, cause: Cause::NoAnswer };
+    controller.handle_event(&MemberEvent::Down(notice), now).unwrap();
+    advance(&mut world, 10);
+    let refusal = BatchResult::Answer("SERVER_ERROR write not acknowledged\r\n".into());
+    assert_eq!(client.poll(&world), Some(refusal));
 }
