@@ -114,9 +114,10 @@ impl PeerSyncs {
     /// everybody has synced it, and their requests would have to wait for a second sync.
     pub(crate) fn ensure_sync_if_joining(&mut self, node: NodeId, known: &Knowledge) {
         let membership = known.membership();
-        let Some(join) = JoinId::of(node, known).filter(|_| !membership.has_shut_down(node)) else {
+        let Some(join) = JoinId::of(node, known) else { return };
+        if membership.has_shut_down(node) {
             return;
-        };
+        }
         let announced = membership.info_version(node);
         if self.joins.get(&node) == Some(&join) {
             self.sync.notify_when_synced(node, announced, join.ring);
