@@ -86,12 +86,13 @@ fn a_node_without_a_quorum_refuses_writes() {
     }
     cluster[0].connect().ask("set k 0 0 1\r\n7\r\n", "STORED\r\n");
     let gone = cluster.pop();
+    // Each hand-over that was repeated during the join has logged one too.
+    let logged_refusals = || cluster[0].stderr().matches("writes are refused").count();
+    let refusals_before = logged_refusals();
     gone.signal("KILL");
     wait_until("it loses its quorum", || cluster[0].stat("stats cluster", "takes_writes") == "no");
     // Events are logged a moment after they happen.
-    wait_until("it logs the refusal", || {
-        cluster[0].stderr().matches("writes are refused").count() == 2
-    });
+    wait_until("it logs the refusal", || logged_refusals() == refusals_before + 1);
     assert_eq!(cluster[0].stat("stats cluster", "min_nodes_for_writes"), "2");
     let get = "get k\r\n";
     wait_until("its keys are read", || cluster[0].connect().lines(get).len() == 2);
