@@ -353,10 +353,10 @@ impl Epochs {
         self.stir();
     }
 
-    /// Whether this generation of a node was among the last [`Epochs::set_contacts`].
+    /// The generation in which a node is a contact, if it is one.
     #[must_use]
-    pub fn has_contact(&self, node: NodeId, generation: u64) -> bool {
-        self.contacts.get(&node).is_some_and(|contact| contact.facts.generation == generation)
+    pub fn generation_of(&self, node: NodeId) -> Option<u64> {
+        self.contacts.get(&node).map(|contact| contact.facts.generation)
     }
 
     /// Repeats the last report to a node, because it may have been lost with a link.

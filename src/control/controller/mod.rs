@@ -558,7 +558,7 @@ impl Controller {
             self.work.barrier(Some(node))
         };
         self.announces.add(link, call, barrier, now);
-        self.acknowledge_announces();
+        self.answer_announces();
         Ok(())
     }
 
@@ -567,7 +567,7 @@ impl Controller {
     /// # Errors
     /// See [`Controller::handle_event`].
     pub fn finish_events(&mut self) -> Result<(), RingError> {
-        self.acknowledge_announces();
+        self.answer_announces();
         let result = self.advance_ring_follower();
         self.server.finish_jobs();
         result
@@ -604,7 +604,7 @@ impl Controller {
         self.reconciler.takeover_mut().advance_read_leases(now, &mut self.out);
         self.memory.rebalance(now);
         self.server.finish_jobs();
-        self.acknowledge_announces();
+        self.answer_announces();
         self.withdrawal.check(&mut self.reconciler, slept, now, &mut self.out)?;
         self.reconciler.advance_epochs(&mut self.out);
         if self.withdrawal.is_out() {
@@ -677,9 +677,9 @@ impl Controller {
         Ok(())
     }
 
-    fn acknowledge_announces(&mut self) {
+    fn answer_announces(&mut self) {
         let now = self.clock.now();
-        self.announces.acknowledge(self.worker.router(), &self.reconciler, now, &mut self.out);
+        self.announces.answer(self.worker.router(), &self.reconciler, now, &mut self.out);
     }
 
     fn check_links(&mut self) -> Result<(), RingError> {

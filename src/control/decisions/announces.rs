@@ -14,7 +14,7 @@ use std::time::Duration;
 /// executes for that node's slots in the meantime.
 const SYNC_WAIT: Duration = Duration::from_secs(1);
 
-/// The announces that this node has applied, but not acknowledged yet.
+/// The announces that this node has applied, but not answered yet.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAnnounces {
     announces: Vec<PendingAnnounce>,
@@ -25,7 +25,7 @@ struct PendingAnnounce {
     link: Arc<Link>,
     call: u32,
     received: Timestamp,
-    /// The work that must end before the call is acknowledged.
+    /// The work that must end before the call is answered.
     barrier: Barrier,
 }
 
@@ -47,7 +47,7 @@ impl PendingAnnounces {
     }
 
     /// Answers announces once all earlier work of this node has ended.
-    pub(crate) fn acknowledge(
+    pub(crate) fn answer(
         &mut self,
         router: &Router,
         reconciler: &Reconciler,

@@ -17,7 +17,7 @@ use ringcached_calls::Peers;
 use ringcached_cluster::epochs::{
     EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, RunId, SlotList,
 };
-use ringcached_cluster::{ClusterView, Fitness, NodeInfo};
+use ringcached_cluster::{ClusterView, Fitness, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{
     Authority, ClusterClock, JournalQueue, MissedWrites, Readers, Repairs, SharedView, Trust,
@@ -186,7 +186,8 @@ impl EpochRecorder {
     /// request goes to a node that has just returned with old values.
     pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
         let live = known.membership().live_infos();
-        let unjudged = live.filter(|info| !self.epochs.has_contact(info.node, info.generation));
+        let unjudged =
+            live.filter(|info| self.epochs.generation_of(info.node) != Some(info.generation));
         self.handles.trust.distrust(&unjudged.map(|info| info.node).collect::<Vec<_>>());
         let is_gone = |node| !gets_writes(node, view, known);
         self.attendance.dismiss(
@@ -244,7 +245,7 @@ impl EpochRecorder {
 
     fn update_contacts(&mut self, known: &Knowledge) {
         let membership = known.membership();
-        let facts = |(node, generation)| {
+        let facts = |(node, &Member { generation, .. })| {
             let executes = membership.can_execute(node);
             let is_in_reach =
                 known.is_linked(node) || executes && !self.handles.peers.is_unreachable(node);
@@ -260,18 +261,12 @@ impl EpochRecorder {
                 },
             )
         };
-        let mut live: Vec<_> =
-            membership.live_infos().map(|info| (info.node, info.generation)).collect();
         // A node's new generation may arrive before its info. If it counted as gone meanwhile, its epoch
         // would be abandoned, and the nodes that have missed it would hide their items.
-        live.extend(self.epochs.trust().filter_map(|(node, _)| {
-            let member = known.members().find(node)?;
-            let lacks_info =
-                member.is_live() && member.is_compatible() && member.current_info().is_none();
-            lacks_info.then_some((node, member.generation))
-        }));
-        live.sort_unstable();
-        self.epochs.set_contacts(&live.into_iter().map(facts).collect::<Vec<_>>());
+        let contacts = membership.live_members().filter(|&(node, member)| {
+            member.current_info().is_some() || self.epochs.generation_of(node).is_some()
+        });
+        self.epochs.set_contacts(&contacts.map(facts).collect::<Vec<_>>());
     }
 
     fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
@@ -279,10 +274,13 @@ impl EpochRecorder {
         let doubts = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
+        let mut has_dropped = false;
         if !doubts.is_empty() {
             trust.doubt_misses(now);
+            has_dropped = purging.apply(&doubts, known);
+            // An absent node may have gained slots.
+            self.has_changed = true;
         }
-        let has_dropped = !doubts.is_empty() && purging.apply(&doubts, known);
         trust.set_bridged_epochs(&self.epochs);
         if !trust.is_bridge() {
             self.handles.repairs.stale.release_withheld();
@@ -290,10 +288,6 @@ impl EpochRecorder {
 
         if has_dropped || !turned_away.is_empty() {
             self.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
-        }
-        if !doubts.is_empty() {
-            // An absent node may have gained slots.
-            self.has_changed = true;
         }
     }
 

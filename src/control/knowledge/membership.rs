@@ -130,9 +130,13 @@ impl Membership {
 
     /// The infos of the other live nodes of this cluster, by node ID.
     pub(crate) fn live_infos(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.live_members().filter_map(|(_, member)| member.current_info())
+    }
+
+    /// The other live nodes of this cluster, even those whose info has yet to arrive.
+    pub(crate) fn live_members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         let others = self.members.iter().filter(|&(node, _)| node != self.me);
-        let live = others.filter(|(_, member)| member.is_live() && member.is_compatible());
-        live.filter_map(|(_, member)| member.current_info())
+        others.filter(|(_, member)| member.is_live() && member.is_compatible())
     }
 
     /// The other live nodes of this cluster whose info is known.
