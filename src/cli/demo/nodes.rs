@@ -158,6 +158,11 @@ impl DemoNodes {
         command.args(["-m", &self.memory_mb.to_string(), "--copies", &self.copies.to_string()]);
         // A name of its own keeps the demo apart from other clusters on this machine.
         command.args(["--cluster", &format!("demo-{}", process::id()), "--node-id", name]);
+        if !self.running.is_empty() {
+            // The user may kill this node. The next server to start would take over a default port,
+            // and with it some of the demo's requests.
+            command.args(["--port", "0"]);
+        }
         for node in self.serving() {
             command.args(["--join", &node.peer]);
         }

@@ -125,6 +125,18 @@ fn reads_miss_after_a_kill_without_replication() {
 }
 
 #[test]
+fn another_server_does_not_take_over_the_port_of_a_killed_node() {
+    let last_address = |demo: &Demo| {
+        let text = demo.text();
+        text.rsplit("clients ").next().unwrap().split(' ').next().unwrap().to_owned()
+    };
+    let mut demo = Demo::start("--nodes 2");
+    demo.press(b'k');
+    demo.expect("demo-2 is dead");
+    assert_ne!(last_address(&Demo::start("--nodes 1")), last_address(&demo));
+}
+
+#[test]
 fn the_printed_commands_reach_the_demo_until_a_signal_stops_it() {
     for signal in ["INT", "TERM", "HUP"] {
         let mut demo = Demo::start("--nodes 1");
