@@ -211,8 +211,12 @@ pub(super) fn log_dropped(items: u64, reason: DropReason) {
 }
 
 pub(super) fn log_refused_writes(serving: usize, own: &Settings) {
-    if serving < own.min_nodes_for_writes {
-        warn!("writes are refused: only {serving} nodes are serving (--min-nodes-for-writes)");
+    let needed = own.min_nodes_for_writes;
+    if serving < needed {
+        warn!(
+            "writes are refused: they need {needed} serving nodes (--min-nodes-for-writes), and \
+             this node sees {serving}"
+        );
     } else {
         warn!(
             "writes are refused: most nodes are out of reach, and the journal of what they have \
