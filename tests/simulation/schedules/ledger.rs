@@ -20,8 +20,9 @@ pub(super) struct Ledger {
     changes: usize,
     /// The view of a serving node from before any partition.
     common_view: ClusterView,
-    /// The views of sides that a new node has joined, by their fingerprints.
-    joined_views: BTreeMap<u64, ClusterView>,
+    /// The views of sides that a new node has joined or a drained one has left, by their fingerprints.
+    resized_views: BTreeMap<u64, ClusterView>,
+    drained: BTreeSet<NodeId>,
 }
 
 struct Entry {
@@ -63,7 +64,8 @@ impl Ledger {
             keys: names.into_iter().map(entry).collect(),
             changes: 0,
             common_view: view_of(world, 0),
-            joined_views: BTreeMap::new(),
+            resized_views: BTreeMap::new(),
+            drained: BTreeSet::new(),
         }
     }
 
@@ -109,6 +111,11 @@ impl Ledger {
         entry.side = side;
     }
 
+    /// To stay balanced, the ring without this node also moves a few slots between the others.
+    pub(super) fn begin_drain(&mut self, node: usize) {
+        self.drained.insert(id(node));
+    }
+
     /// Call it while there is no partition.
     pub(super) fn follow_ring(&mut self, world: &World) {
         if let Some(node) = (0..world.nodes.len())
@@ -135,8 +142,10 @@ impl Ledger {
                 }
             }
             let is_new = |index| !is_on_ring(&self.common_view, view.node(index));
-            if view.roster().on_read_ring().any(is_new) {
-                self.joined_views.entry(view.fingerprint()).or_insert_with(|| view.clone());
+            let has_left =
+                |&node: &NodeId| is_on_ring(&self.common_view, node) && !is_on_ring(view, node);
+            if view.roster().on_read_ring().any(is_new) || self.drained.iter().any(has_left) {
+                self.resized_views.entry(view.fingerprint()).or_insert_with(|| view.clone());
             }
         }
     }
@@ -144,7 +153,7 @@ impl Ledger {
     /// Whether ring changes have left the side on which a key was written without an owner.
     fn has_lost_its_owners(&self, entry: &Entry, world: &World) -> bool {
         let is_displaced = |holder: &usize| {
-            self.joined_views.values().any(|view| {
+            self.resized_views.values().any(|view| {
                 is_on_ring(view, id(*holder))
                     && !owners_in(view, &entry.key, world).contains(holder)
             })

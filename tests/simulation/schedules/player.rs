@@ -182,7 +182,10 @@ impl<'a> Player<'a> {
             Outage::Crash | Outage::Death => self.kill(node),
             Outage::ColdRestart => self.world.stop(node),
             Outage::WarmRestart => self.world.stop_warm(node),
-            Outage::Drain => self.world.drain(node),
+            Outage::Drain => {
+                self.ledger.begin_drain(node);
+                self.world.drain(node);
+            }
         }
         if outage != Outage::Death {
             self.outages.insert(node, (outage, event));
