@@ -36,7 +36,7 @@ pub(crate) struct UnlinkedPeers {
     grace: Duration,
     next_check_at: Timestamp,
     since: BTreeMap<NodeId, Timestamp>,
-    logged_at: BTreeMap<NodeId, Timestamp>,
+    quiet_until: BTreeMap<NodeId, Timestamp>,
 }
 
 impl UnlinkedPeers {
@@ -45,8 +45,8 @@ impl UnlinkedPeers {
     pub(crate) fn new(detection_time: Duration) -> Self {
         let grace = (2 * detection_time).max(Duration::from_millis(UNLINKED_MS_MIN));
         let since = BTreeMap::new();
-        let logged_at = BTreeMap::new();
-        Self { grace, next_check_at: Timestamp::default(), since, logged_at }
+        let quiet_until = BTreeMap::new();
+        Self { grace, next_check_at: Timestamp::default(), since, quiet_until }
     }
 
     /// Makes the next check due at once.
@@ -74,6 +74,7 @@ impl UnlinkedPeers {
         if withdrawal.is_out() {
             // The others refuse its requests, so its clients get an error at once.
             peers.set_unreachable(others.into_iter().collect());
+            self.postpone_logs(now);
             return Ok(());
         }
         let out_of_reach = self.out_of_reach(now);
@@ -94,7 +95,7 @@ impl UnlinkedPeers {
     /// Updates the list of live nodes that have no link.
     fn update(&mut self, unlinked: &BTreeSet<NodeId>, now: Timestamp) {
         self.since.retain(|node, _| unlinked.contains(node));
-        self.logged_at.retain(|node, _| unlinked.contains(node));
+        self.quiet_until.retain(|node, _| unlinked.contains(node));
         for &node in unlinked {
             self.since.entry(node).or_insert(now);
         }
@@ -106,14 +107,17 @@ impl UnlinkedPeers {
         self.since.iter().filter(is_long).map(|(&node, _)| node).collect()
     }
 
+    /// A node that has withdrawn is expected to lack links, and needs a moment to get them back.
+    fn postpone_logs(&mut self, now: Timestamp) {
+        self.quiet_until.extend(self.since.keys().map(|&node| (node, now + self.grace)));
+    }
+
     /// The unreachable nodes that must be logged now.
     fn take_unlogged(&mut self, out_of_reach: &BTreeSet<NodeId>, now: Timestamp) -> Vec<NodeId> {
         let interval = Duration::from_secs(UNLINKED_LOG_S);
-        let is_due = |node: &NodeId| {
-            self.logged_at.get(node).is_none_or(|&logged_at| now >= logged_at + interval)
-        };
+        let is_due = |node: &NodeId| self.quiet_until.get(node).is_none_or(|&until| now >= until);
         let due: Vec<NodeId> = out_of_reach.iter().copied().filter(is_due).collect();
-        self.logged_at.extend(due.iter().map(|&node| (node, now)));
+        self.quiet_until.extend(due.iter().map(|&node| (node, now + interval)));
         due
     }
 }
@@ -191,5 +195,15 @@ mod tests {
         let logged: Vec<u64> =
             (22..150).filter(|&at| !unlinked.take_unlogged(&one, s(at)).is_empty()).collect();
         assert_eq!(logged, [22, 82, 142]);
+    }
+
+    #[test]
+    fn links_get_time_to_return_after_a_withdrawal_before_they_are_logged() {
+        let mut unlinked = UnlinkedPeers::new(Duration::from_secs(3));
+        let s = |seconds: u64| Timestamp::default().after_ms(1000 * seconds);
+        let one: BTreeSet<NodeId> = [NodeId(1)].into();
+        unlinked.update(&one, s(0));
+        unlinked.postpone_logs(s(20));
+        assert_eq!((20..30).find(|&at| !unlinked.take_unlogged(&one, s(at)).is_empty()), Some(26));
     }
 }
