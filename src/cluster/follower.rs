@@ -204,6 +204,7 @@ mod tests {
             wanted: settled(&[A, B, C]).new.into(),
             agreed_settings: None,
             live,
+            ended: [A, B].into(),
             is_acknowledged: true,
             is_established: true,
             is_late: false,

@@ -20,7 +20,7 @@
 use super::members::Members;
 use super::{ClusterSettings, NodeState};
 use ringcached_ring::{Node, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Which nodes own slots, and how far the change to other owners has come.
@@ -158,6 +158,9 @@ pub struct CoordinatorInput {
     pub agreed_settings: Option<ClusterSettings>,
     /// Live nodes, each with its generation and whether it has all data that it owns.
     pub live: BTreeMap<NodeId, (u64, bool)>,
+    /// Nodes that are known to have shut down or exited. Any other node that is down may be serving on
+    /// another side of a partition.
+    pub ended: BTreeSet<NodeId>,
     /// All live nodes of both rings have finished the current phase.
     pub is_acknowledged: bool,
     /// All live nodes of both rings have applied some phase of this coordinator's epoch, so that
@@ -396,15 +399,17 @@ impl RingState {
         }
     }
 
-    /// Ends the grace period of the nodes that are down, if a change to `wanted` could move a slot to them
-    /// alone. Its items would be lost, whereas a node that is removed keeps its own until it returns.
+    /// Ends the grace period of the nodes that are down, if a change to `wanted` could lose items: by moving
+    /// a slot to them alone, or by taking one from a node that may still be writing to it. A node that is
+    /// removed keeps all its items, and passes them on when it returns.
     fn with_live_owners(&self, wanted: Box<[Node]>, input: &CoordinatorInput) -> Box<[Node]> {
-        let live: Box<[Node]> =
-            wanted.iter().filter(|node| input.live.contains_key(&node.id)).copied().collect();
-        let is_safe = wanted.len() - live.len() < usize::from(self.old_settings.copies);
+        let (live, down): (Vec<Node>, Vec<Node>) =
+            wanted.iter().copied().partition(|node| input.live.contains_key(&node.id));
+        let is_safe = down.len() < usize::from(self.old_settings.copies)
+            && down.iter().all(|node| input.ended.contains(&node.id));
         let stays = wanted == self.old
             && self.wanted_settings(input, &wanted).copies == self.old_settings.copies;
-        if is_safe || stays { wanted } else { live }
+        if is_safe || stays { wanted } else { live.into() }
     }
 
     /// This ring for the coordinator's side of a partition. If both sides change their owners, the
@@ -542,6 +547,7 @@ mod tests {
             wanted: nodes(wanted),
             agreed_settings: None,
             live: live.collect(),
+            ended: [A, B, C].into(),
             is_acknowledged: true,
             is_established: true,
             is_late: false,
@@ -606,6 +612,17 @@ mod tests {
         assert_eq!(settled(&[A, B]).next(&known(&[B], &live)), None);
         let next = settled(&[A, B]).next(&known(&[B, C], &live)).unwrap();
         assert_eq!((next.phase, next.new.len()), (RingPhase::Write, 2));
+    }
+
+    #[test]
+    fn a_change_keeps_a_node_that_has_ended_but_not_one_that_is_silent() {
+        let before = settled(&[A, B]);
+        let ended = known(&[A, B, C], &[ALL[0], ALL[2]]);
+        assert_eq!(*before.next(&ended).unwrap().new, *nodes(&[A, B, C]));
+        let silent = CoordinatorInput { ended: BTreeSet::new(), ..ended };
+        assert_eq!(*before.next(&silent).unwrap().new, *nodes(&[A, C]));
+        let without_a_join = CoordinatorInput { wanted: nodes(&[A, B]), ..silent };
+        assert_eq!(before.next(&without_a_join), None);
     }
 
     /// For each phase: what follows when a node goes down, restarts or loses data.

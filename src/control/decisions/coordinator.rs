@@ -291,6 +291,7 @@ impl Coordinator {
             wanted,
             agreed_settings: known.agreed_settings(),
             live,
+            ended: known.membership().ended(),
             is_acknowledged,
             is_established: self.established == Some(rings.coordinator_epoch),
             is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),

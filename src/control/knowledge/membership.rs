@@ -105,6 +105,11 @@ impl Membership {
         self.exited.contains(&node)
     }
 
+    /// The nodes that have announced their shutdown, or whose processes this node has seen end.
+    pub(crate) fn ended(&self) -> BTreeSet<NodeId> {
+        &self.shutting_down() | &self.exited
+    }
+
     pub(crate) fn is_live(&self, node: NodeId) -> bool {
         self.members.find(node).is_some_and(Member::is_live)
     }

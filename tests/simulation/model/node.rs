@@ -413,6 +413,8 @@ impl ModelNode {
                 && !is_late
                 && self.awaited(me, &ring) & !self.acknowledged_by == 0,
             live,
+            // Either is safe, whatever has become of a node. This tries both.
+            ended: [id(0), id(2)].into(),
             is_established: self.is_established(),
             is_late,
             has_majority: self.has_majority(me, self.live_set()),

@@ -911,6 +911,24 @@ fn a_node_keeps_its_items_if_another_has_joined_during_its_stall() {
     }
 }
 
+/// The partition is shorter than the grace period.
+#[test]
+#[ignore = "full suite"]
+fn an_isolated_owner_keeps_its_writes_if_a_node_joins_the_other_side() {
+    let mut scene = Scene::new(&Plan { nodes: 5, ..THREE }, Absence::Partition, ABSENCE_MS);
+    let keys = UNCHANGED.map(|number| format!("key-{number}"));
+    let owned: Vec<String> = keys.filter(|key| owners(&scene.world, key).contains(&AWAY)).collect();
+    write(&mut scene.world, AWAY, UNCHANGED, |key| format!("set {key} 0 0 3\r\nnew\r\n"));
+    scene.world.add_node();
+    scene.world.partition(|node| node == AWAY);
+    let mut world = scene.after_return();
+    assert!(owned.iter().any(|key| !owners(&world, key).contains(&AWAY)), "no key has moved");
+    for key in owned {
+        let reply = ask(&mut world, &mut Client::new(0), &format!("mg {key} v\r\n"));
+        assert_eq!(reply, "VA 3\r\nnew\r\n", "{key}");
+    }
+}
+
 #[test]
 fn the_last_writes_survive_a_restart_of_all_nodes() {
     let mut world = World::new(1, &THREE);

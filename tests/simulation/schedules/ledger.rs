@@ -6,10 +6,9 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Key};
-use ringcached_ring::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 
 pub(super) const CHANGED_KEYS: usize = 1000;
@@ -20,16 +19,11 @@ pub(super) struct Ledger {
     changes: usize,
     /// The view of a serving node from before any partition.
     common_view: ClusterView,
-    /// The views of sides that a new node has joined or a drained one has left, by their fingerprints.
-    resized_views: BTreeMap<u64, ClusterView>,
-    drained: BTreeSet<NodeId>,
 }
 
 struct Entry {
     key: String,
     is_changed: bool,
-    /// The owners in service that got its new value.
-    holders: Vec<usize>,
     may_miss: bool,
     /// If it was changed during a partition, the nodes on that side that have kept their memory since.
     /// Once there are none, the old value may return.
@@ -56,7 +50,6 @@ impl Ledger {
         let entry = |key: String| Entry {
             key,
             is_changed: false,
-            holders: Vec::new(),
             may_miss: world.conditions.is_full(),
             side: None,
         };
@@ -64,8 +57,6 @@ impl Ledger {
             keys: names.into_iter().map(entry).collect(),
             changes: 0,
             common_view: view_of(world, 0),
-            resized_views: BTreeMap::new(),
-            drained: BTreeSet::new(),
         }
     }
 
@@ -103,17 +94,10 @@ impl Ledger {
         };
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
-        let holders: Vec<usize> = owners.iter().copied().filter(has_it).collect();
-        entry.may_miss = world.conditions.is_full() || holders.is_empty();
-        entry.holders = holders;
+        entry.may_miss = world.conditions.is_full() || !owners.iter().any(has_it);
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
         entry.side = side;
-    }
-
-    /// To stay balanced, the ring without this node also moves a few slots between the others.
-    pub(super) fn begin_drain(&mut self, node: usize) {
-        self.drained.insert(id(node));
     }
 
     /// Call it while there is no partition.
@@ -123,42 +107,6 @@ impl Ledger {
         {
             self.common_view = view_of(world, node);
         }
-    }
-
-    /// Call it during a partition.
-    pub(super) fn follow_sides(&mut self, world: &World) {
-        for (number, node) in world.nodes.iter().enumerate() {
-            let Some(up) = &node.up else { continue };
-            let mut reader = up.parts.view.reader();
-            let view = reader.view();
-            if view.is_changing()
-                && [NodeState::Serving, NodeState::Leaving].contains(&up.controller.info().state)
-            {
-                for entry in self.keys.iter_mut().filter(|entry| entry.holders.contains(&number)) {
-                    let (read, written) = view.owners_for_write(view.hash(entry.key.as_bytes()));
-                    let future = if view.has_new_primaries() { read } else { written };
-                    let hands_over = future.iter().all(|owner| view.node(owner) != id(number));
-                    entry.holders.retain(|&holder| holder != number || !hands_over);
-                }
-            }
-            let is_new = |index| !is_on_ring(&self.common_view, view.node(index));
-            let has_left =
-                |&node: &NodeId| is_on_ring(&self.common_view, node) && !is_on_ring(view, node);
-            if view.roster().on_read_ring().any(is_new) || self.drained.iter().any(has_left) {
-                self.resized_views.entry(view.fingerprint()).or_insert_with(|| view.clone());
-            }
-        }
-    }
-
-    /// Whether ring changes have left the side on which a key was written without an owner.
-    fn has_lost_its_owners(&self, entry: &Entry, world: &World) -> bool {
-        let is_displaced = |holder: &usize| {
-            self.resized_views.values().any(|view| {
-                is_on_ring(view, id(*holder))
-                    && !owners_in(view, &entry.key, world).contains(holder)
-            })
-        };
-        entry.side.is_some() && entry.holders.iter().all(is_displaced)
     }
 
     /// Allows what a node's failure may cost: the slots of which it is the only member in service.
@@ -206,7 +154,7 @@ impl Ledger {
                     "old" if entry.is_changed && is_remembered => {
                         _ = audit.old.insert(entry.key.clone());
                     }
-                    "EN" if !entry.may_miss && !self.has_lost_its_owners(entry, world) => {
+                    "EN" if !entry.may_miss => {
                         _ = audit.lost.insert(entry.key.clone());
                     }
                     _ => assert!(
@@ -234,10 +182,6 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
 
 fn view_of(world: &World, node: usize) -> ClusterView {
     world.nodes[node].up.as_ref().unwrap().parts.view.reader().view().clone()
-}
-
-fn is_on_ring(view: &ClusterView, node: NodeId) -> bool {
-    view.roster().on_read_ring().any(|index| view.node(index) == node)
 }
 
 fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
