@@ -125,8 +125,8 @@ impl RingState {
 
     /// Whether dead owners stay on the ring because another owner is away, and may still return.
     ///
-    /// A removal would give that owner slots that it cannot fill, and take some whose newest values
-    /// only it has. A majority stops waiting in the end. A minority would split off for good.
+    /// A removal would cut that owner's grace period short, or give it slots that it cannot
+    /// fill. A majority stops waiting in the end. A minority would split off for good.
     fn removal_waits(&self, input: &OwnerInput<'_>) -> bool {
         let member = |node| input.members.find(node).filter(|member| member.is_compatible());
         let is_alive = |node| {

@@ -47,7 +47,7 @@ fn copies_are_restored_when_slots_are_reassigned() {
         is("STAT ring_phase settled") && is("STAT slots_with_too_few_copies 0")
     };
     for node in &cluster {
-        node.wait_for_log("has been down for too long: its keys are moving");
+        node.wait_for_log("has been down for too long: its keys go to other nodes");
         wait_until("it has a copy of each", || holds_all(node));
         wait_until("it owns each", || owns_all(node));
     }

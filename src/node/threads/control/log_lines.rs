@@ -109,7 +109,7 @@ impl NodeLog {
             NodeState::Leaving => info!(node = name, "node {name} has left the cluster"),
             _ => info!(
                 node = name,
-                "node {name} has been down for too long: its keys are moving to other nodes"
+                "node {name} has been down for too long: its keys go to other nodes"
             ),
         }
     }
