@@ -6,7 +6,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::ClusterView;
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::{HashedKey, Key};
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -24,6 +24,8 @@ pub(super) struct Ledger {
 struct Entry {
     key: String,
     is_changed: bool,
+    /// The owners in service that got its new value.
+    holders: Vec<usize>,
     may_miss: bool,
     /// If it was changed during a partition, the nodes on that side that have kept their memory since.
     /// Once there are none, the old value may return.
@@ -50,6 +52,7 @@ impl Ledger {
         let entry = |key: String| Entry {
             key,
             is_changed: false,
+            holders: Vec::new(),
             may_miss: world.conditions.is_full(),
             side: None,
         };
@@ -94,7 +97,9 @@ impl Ledger {
         };
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
-        entry.may_miss = world.conditions.is_full() || !owners.iter().any(has_it);
+        let holders: Vec<usize> = owners.iter().copied().filter(has_it).collect();
+        entry.may_miss = world.conditions.is_full() || holders.is_empty();
+        entry.holders = holders;
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
         entry.side = side;
@@ -106,6 +111,26 @@ impl Ledger {
             .find(|&node| !world.is_stalled(node) && side_of(world, node).contains(&node))
         {
             self.common_view = view_of(world, node);
+        }
+    }
+
+    /// Call it during a partition. A write may miss if its own side moves it away from its former owners.
+    pub(super) fn follow_sides(&mut self, world: &World) {
+        for (number, node) in world.nodes.iter().enumerate() {
+            let Some(up) = &node.up else { continue };
+            let mut reader = up.parts.view.reader();
+            let view = reader.view();
+            if view.is_changing()
+                && [NodeState::Serving, NodeState::Leaving].contains(&up.controller.info().state)
+            {
+                for entry in self.keys.iter_mut().filter(|entry| entry.holders.contains(&number)) {
+                    let (read, written) = view.owners_for_write(view.hash(entry.key.as_bytes()));
+                    let future = if view.has_new_primaries() { read } else { written };
+                    let hands_over = future.iter().all(|owner| view.node(owner) != id(number));
+                    entry.holders.retain(|&holder| holder != number || !hands_over);
+                    entry.may_miss |= entry.side.is_some() && entry.holders.is_empty();
+                }
+            }
         }
     }
 
