@@ -35,7 +35,8 @@ blackout    The network splits into any number of sides, down to single nodes. C
 With --locks, writes need a majority of the nodes, and the programs use any node, even one that is cut off. Each
 holder of the lock must get a higher fencing token than all earlier holders.
 
-Needs root, `unshare`, `iptables` and libfaketime. Linux only.
+Needs root, `unshare`, `iptables` and libfaketime. Linux only. Leave it two cores: a node that is starved of CPU
+withdraws and answers reads with misses, which --ample-memory reports as lost writes.
 """
 
 import contextlib
