@@ -107,9 +107,9 @@ expect_keys() {
     ((hits == ${1-$SAMPLE_KEYS})) || fail "$hits of $SAMPLE_KEYS keys are there"
 }
 
-# expect_greeting ADDRESS...: each of these nodes serves the tutorial's item, but only after a login.
-expect_greeting() {
-    local current_machine get=(ringcached get greeting --server 127.0.0.1:11211 --tls --ca cluster/cert.pem)
+# expect_canary ADDRESS...: each of these nodes serves the tutorial's item, but only after a login.
+expect_canary() {
+    local current_machine get=(ringcached get canary --server 127.0.0.1:11211 --tls --ca cluster/cert.pem)
     for current_machine in "$@"; do
         prints '^hello$' "${get[@]}" --user app --password-file password
         if "${get[@]}"; then fail "$current_machine asks for no password"; fi
