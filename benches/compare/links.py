@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import measure
-from harness import ROOT, Cluster, network, note, script, table
+from harness import ROOT, Cluster, Failed, network, note, script, table
 from harness.process import output
 from measure import IDLE_AFTER_S, packets_sent, spread
 
@@ -30,6 +30,12 @@ IDLE_S = 25
 
 def cpu_s(nodes):
     return sum(node.cpu_s() for node in nodes)
+
+
+def require_no_replica_reads(nodes):
+    """Each of two nodes has every key, so by default no read would cross the link."""
+    if any(int(node.stats("cluster")["reads_from_replica"]) for node in nodes):
+        raise Failed("replicas answered reads that should have been forwarded")
 
 
 def bare_stream_us(transport):
@@ -154,13 +160,14 @@ def main():
     options = parser.parse_args()
     generator = measure.load_generator(options.ringcached)
     network.isolate()
-    with Cluster(options.ringcached, "-t1", "-m512") as cluster:
+    with Cluster(options.ringcached, "-t1", "-m512", "--read-from=primary") as cluster:
         nodes = [cluster.add(host=host) for host in network.create_hosts(2)]
         read = partial(measure.run_load, generator, f"--server {nodes[0].address}")
         if "cost" in options.only:
             cost(read, nodes, options.rounds)
         if "delay" in options.only:
             delay(read, options.rounds)
+        require_no_replica_reads(nodes)
     if "idle" in options.only:
         idle(options.ringcached, options.idle.split(","))
 

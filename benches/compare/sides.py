@@ -322,11 +322,11 @@ class SlottedSide(Side):
         return super()._send([for_all, "--ring=primary"], limits)
 
 
-def ringcached_cluster(testbed, write_ack):
-    cluster = start_cluster(testbed, f"--write-ack={write_ack}")
+def ringcached_cluster(testbed, flag):
+    cluster = start_cluster(testbed, flag)
     return Side(
         testbed,
-        f"--write-ack {write_ack}",
+        flag,
         servers_of(cluster),
         fill_options="--ring=primary",
         cluster=cluster,

@@ -49,11 +49,17 @@ TWO_CORES = Suite(
 )
 
 # With `--ring=primary`, each connection only requests the keys whose primary is its own node.
-ACK_ONE = Contender("ack one", partial(ringcached_cluster, write_ack="one"), "--ring=primary")
-ACK_ALL = Contender("ack all", partial(ringcached_cluster, write_ack="all"), "--ring=primary")
+ACK_ONE = Contender(
+    "ack one", partial(ringcached_cluster, flag="--write-ack=one"), "--ring=primary"
+)
+ACK_ALL = Contender(
+    "ack all", partial(ringcached_cluster, flag="--write-ack=all"), "--ring=primary"
+)
 ANY_NODE = Contender("any node", ACK_ALL.start, "--ring=any")
-FORWARDED = Contender("forwarded", ACK_ALL.start, "--ring=other")
-LOCAL = Contender("local", ACK_ALL.start, "--ring=primary")
+# By default, replicas and mirrors would answer many of the reads that are meant to be forwarded.
+PRIMARY_READS = partial(ringcached_cluster, flag="--read-from=primary")
+FORWARDED = Contender("forwarded", PRIMARY_READS, "--ring=other")
+LOCAL = Contender("local", PRIMARY_READS, "--ring=primary")
 REDIS = Contender("Redis", redis_cluster, "--ring=primary")
 # `WAIT 1 0` after each set gives the guarantee of `--write-ack all`, and counts towards its latency.
 WAIT_EACH = Contender("Redis, WAIT each", redis_cluster, "--ring=primary --wait each")

@@ -86,7 +86,7 @@ pub struct LoadPlan {
 pub enum NodeChoice {
     /// The key's primary, like a client that knows the ring.
     Primary,
-    /// Any node but the primary, to measure the cost of forwarding.
+    /// Any node but the primary. With `--read-from primary` on the nodes, every request is forwarded.
     Other,
     /// Any node, like a client that does not know the ring.
     Any,
