@@ -16,10 +16,8 @@ ITEM_BYTES = [32, 100, 1024]
 FILL_BYTES = [100, 1000, 10_000, 33_000, 66_000, 262_144, 524_288, 1_048_266]
 CHURN_PHASES = ["50-150", "800-1200", "100-4000", "10000-60000", "20-60", "50-150"]
 HIT_LOADS = [
-    ("zipf 0.99", "--dist zipf:0.99 --scan 0%"),
-    ("zipf 1.0", "--dist zipf:1.0 --scan 0%"),
-    ("zipf 0.99, 10 % scan", "--dist zipf:0.99 --scan 10%"),
-    ("zipf 1.0, 10 % scan", "--dist zipf:1.0 --scan 10%"),
+    ("Zipf 0.99", "--dist zipf:0.99 --scan 0%"),
+    ("Zipf 0.99 with 10% scans", "--dist zipf:0.99 --scan 10%"),
 ]
 
 
@@ -52,7 +50,7 @@ def compare_overhead(options):
             [f"{value_bytes} B", *(f"{size:.1f}" for size in sizes.values()), f"{ratio:.2f}"]
         )
     title = f"Overhead per item in bytes, {items:,} items with keys of {KEY_BYTES} bytes"
-    return captioned_table(title, ["values", *NAMES, "ratio to memcached"], rows)
+    return captioned_table(title, ["Values", *NAMES, "Ratio to memcached"], rows)
 
 
 def overhead(options, kind, items, value_bytes):
@@ -86,7 +84,7 @@ def compare_hits(options):
     loads = HIT_LOADS[-1:] if options.quick else HIT_LOADS
     return captioned_table(
         f"Hit ratio, cache-aside, {keys:,} keys of 100 bytes, at equal RSS (scanned keys not counted)",
-        ["load", *(f"{kind.name}, limit {limits[kind]:.0f} MB" for kind in KINDS)],
+        ["Load", *(f"{kind.name}, limit {limits[kind]:.0f} MB" for kind in KINDS)],
         [[name, *(cell(kind, load) for kind in KINDS)] for name, load in loads],
     )
 
@@ -123,7 +121,7 @@ def compare_fill(options):
     servers = [(kind, memory_mb) for memory_mb in limits for kind in (Ringcached, Memcached)]
     return captioned_table(
         "Share of -m that values take at the first eviction, and RSS / -m",
-        ["bytes", *(f"{kind.name} -m {memory_mb}" for kind, memory_mb in servers)],
+        ["Values, bytes", *(f"{kind.name} -m {memory_mb}" for kind, memory_mb in servers)],
         [[f"{size:,}", *(cell(*server, size) for server in servers)] for size in FILL_BYTES],
     )
 
@@ -166,10 +164,10 @@ def compare_churn(options):
     columns = [
         [f"{rss / (memory_mb * MIB):.3f}" for rss in rss_after_each_phase(kind)] for kind in KINDS
     ]
-    rows = zip([*CHURN_PHASES, "peak of all"], *columns, strict=True)
+    rows = zip([*CHURN_PHASES, "Peak"], *columns, strict=True)
     return captioned_table(
         f"RSS as a multiple of `-m {memory_mb}`, after each phase of value sizes",
-        ["bytes", *NAMES],
+        ["Values, bytes", *NAMES],
         rows,
     )
 
@@ -191,7 +189,7 @@ def compare_idle(options):
         rows.append([kind.name, f"{rss_max / MIB:.1f} MiB", f"{(after - before) / idle:.0f}", p99])
     return captioned_table(
         f"{idle:,} idle connections",
-        ["server", "RSS", "bytes each", "p99 of 16 active, with / without idle"],
+        ["Server", "RSS", "Bytes each", "p99 of 16 active, with / without idle"],
         rows,
     )
 
