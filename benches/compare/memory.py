@@ -146,24 +146,26 @@ def compare_churn(options):
     memory_mb = 32 if options.quick else 400
     turnovers = 1 if options.quick else 2
 
-    def rss_after_each_phase(kind):
+    def cell(rss, rejected=0):
+        text = f"{rss / (memory_mb * MIB):.2f}"
+        return f"{text} ({rejected:.1%} of writes failed)" if rejected else text
+
+    def column(kind):
         with fresh(options, kind, memory_mb) as side:
             for number, sizes in enumerate(CHURN_PHASES):
                 low, high = map(int, sizes.split("-"))
                 requests = int(turnovers * memory_mb * MIB / ((low + high) / 2 + KEY_BYTES + 40))
                 data = f"--keys {requests} --value-bytes {sizes} --key-prefix {number}:"
-                # Redis 8 rejects some writes when the values get larger.
-                side.run(
+                # Redis 8 rejects writes when the values get larger, which is part of the result.
+                run = side.run(
                     data,
                     f"--reads 0% --dist sequential --requests {requests} --pipeline 8",
-                    error_share_max=0.5,
+                    error_share_max=1,
                 )
-                yield side.rss_bytes()
-            yield side.peak_rss_bytes()
+                yield cell(side.rss_bytes(), round(run["errors"] / run["operations"], 3))
+            yield cell(side.peak_rss_bytes())
 
-    columns = [
-        [f"{rss / (memory_mb * MIB):.3f}" for rss in rss_after_each_phase(kind)] for kind in KINDS
-    ]
+    columns = [list(column(kind)) for kind in KINDS]
     rows = zip([*CHURN_PHASES, "Peak"], *columns, strict=True)
     return captioned_table(
         f"RSS as a multiple of `-m {memory_mb}`, after each phase of value sizes",
