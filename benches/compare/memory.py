@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from harness import Client, Failed, note
 from harness.script import TIMEOUT_S
-from measure import MIB, captioned_table, pinned, spread
+from measure import ERROR_SHARE_MAX, MIB, captioned_table, pinned, spread
 from sides import Memcached, Redis, Ringcached, Testbed, Valkey
 
 KINDS = [Ringcached, Memcached, Valkey, Redis]
@@ -160,7 +160,7 @@ def compare_churn(options):
                 run = side.run(
                     data,
                     f"--reads 0% --dist sequential --requests {requests} --pipeline 8",
-                    error_share_max=1,
+                    error_share_max=1 if kind is Redis else ERROR_SHARE_MAX,
                 )
                 yield cell(side.rss_bytes(), round(run["errors"] / run["operations"], 3))
             yield cell(side.peak_rss_bytes())
