@@ -16,8 +16,7 @@ const OVER_PART: usize = 128;
 const FAR_OVER_PART: usize = 32;
 const FAR_OVER_BYTES_MIN: usize = 2 << 20;
 
-/// The memory account of a store. Every write reads it, and only a new segment or a large value
-/// changes it, so it has its own cache lines.
+/// The memory account of a store. Every write reads it and few change it, so it has its own cache lines.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Memory {

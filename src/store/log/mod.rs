@@ -431,14 +431,14 @@ impl RecordLog {
     pub(crate) fn keep_large_value(&mut self, shared: &StoreShared, value: SharedValue) -> u32 {
         self.large_bytes += value.memory();
         let number = shared.large_values.keep(self.stripe, value);
-        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+        self.publish_claim(shared);
         number
     }
 
     pub(crate) fn free_large_value(&mut self, shared: &StoreShared, number: u32) {
         if let Some(value) = shared.large_values.remove(number) {
             self.large_bytes -= value.memory();
-            shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+            self.publish_claim(shared);
         }
     }
 
@@ -452,6 +452,7 @@ impl RecordLog {
         let (number, segment) = self.take_segment(shared, queue, words)?;
         let bytes = segment.bytes();
         self.groups.extend(queue, (number, segment));
+        self.publish_claim(shared);
         Some(bytes)
     }
 
@@ -467,7 +468,6 @@ impl RecordLog {
         }
         let segment = shared.arena.take(self.stripe, self.next_segment_words(queue, words))?;
         self.segment_bytes += segment.1.bytes();
-        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
         Some(segment)
     }
 
@@ -527,7 +527,7 @@ impl RecordLog {
         match self.spare.pop() {
             Some((number, segment)) => {
                 self.segment_bytes -= segment.bytes();
-                shared.memory.set_claimed(self.stripe, self.claimed_bytes());
+                self.publish_claim(shared);
                 drop(segment);
                 shared.arena.give_back(number);
                 true
@@ -555,6 +555,7 @@ impl RecordLog {
                 self.emptied(shared, segment);
             }
         }
+        self.publish_claim(shared);
         while self.spare.len() > SPARE_KEPT || self.is_over(shared) {
             if !self.give_back_spare(shared) {
                 return;
@@ -581,6 +582,13 @@ impl RecordLog {
     /// and a reserve for compaction.
     pub(crate) fn claimed_bytes(&self) -> usize {
         self.memory() + self.segment_bytes / COPYING_PART + self.entries * ENTRY_BYTES
+    }
+
+    /// Brings the store's account up to date. Doing that for each index entry would make all writers contend.
+    /// So new entries are counted when a queue gets its next segment, even a reused one, and removed entries
+    /// by the crawler at the latest.
+    fn publish_claim(&self, shared: &StoreShared) {
+        shared.memory.set_claimed(self.stripe, self.claimed_bytes());
     }
 
     pub(crate) fn stripe(&self) -> u32 {

@@ -3,6 +3,7 @@
 use crate::StoreConfig;
 use crate::tests::{Random, TestCache, config, is_value_of, store, value_of};
 use ringcached_protocol::item::{HashedKey, Key, Outcome, StoreMode};
+use std::iter::repeat_n;
 
 const MEMORY: u64 = 16 << 20;
 
@@ -60,6 +61,20 @@ fn changing_sizes_stay_within_the_limit() {
         let part = bytes as f64 / MEMORY as f64;
         let least = if *sizes.start() <= 50 { 0.4 } else { 0.6 };
         assert!(part > least, "{part:.2} of the memory is items of {sizes:?}");
+    }
+}
+
+/// The index grows to a quarter of the memory, while the same segments are used over and over.
+#[test]
+fn tiny_values_that_replace_larger_ones_stay_within_the_limit() {
+    let cache = TestCache::new(MEMORY);
+    let lengths = repeat_n(1000, 30_000).chain(repeat_n(20, 400_000));
+    for (number, len) in (0..).zip(lengths) {
+        assert_eq!(cache.set(&key(number), &[7; 1000][..len]), Outcome::Stored);
+        if number % 1024 == 0 {
+            let memory = cache.store.stats().memory;
+            assert!(memory <= MEMORY * 103 / 100, "{memory} after {number} writes");
+        }
     }
 }
 
