@@ -21,9 +21,10 @@ pub(crate) const BYTES_PER_ITEM: usize = 20;
 /// that the allocator keeps after tables have doubled.
 pub(crate) const ENTRY_BYTES: usize = 30;
 
-/// Items that a shard is made for. Doubling a shard of this size blocks its readers for about a
-/// tenth of a millisecond.
-const ITEMS_PER_SHARD: u64 = 8 << 10;
+/// Items that a shard is made for. Doubling a shard of this size blocks its readers for about half a
+/// millisecond. But every shard leaves holes in the allocator's heap, from when its table was too small to be
+/// mapped: with four times as many shards, those took a tenth of the memory limit.
+const ITEMS_PER_SHARD: u64 = 32 << 10;
 const SHARDS_MIN: u64 = 16;
 const SHARDS_MAX: u64 = 1 << 14;
 /// Assumed size of a small item, to estimate how many items the store will hold.
@@ -249,7 +250,7 @@ fn prefetch_address(address: usize) {
     prefetch_index(origin, address.wrapping_sub(origin.as_ptr().addr()));
 }
 
-/// Most tables rebuilt in one call. Each takes a tenth of a millisecond.
+/// Most tables rebuilt in one call. Each takes about as long as doubling it.
 const TABLES_REBUILT: usize = 8;
 
 /// Where the 32 bits that choose the shard begin in a scattered hash.

@@ -34,6 +34,29 @@ fn large_values_of_changing_sizes_stay_within_the_limit() {
 }
 
 #[test]
+#[ignore = "full suite"]
+fn an_index_that_grows_and_shrinks_stays_within_the_limit() {
+    const LIMIT_MB: u64 = 100;
+    let node = Node::builder().memory_mb(LIMIT_MB).threads(1).start();
+    let mut client = node.connect();
+    let empty = node.peak_kb();
+    let mut keys = 0..;
+    for (batches, len) in [(1200, 100), (400, 1000), (2500, 20), (400, 1000)] {
+        let rest = format!("0 0 {len} noreply\r\n{}\r\n", "x".repeat(len));
+        for _ in 0..batches {
+            let sets: Vec<_> =
+                keys.by_ref().take(1000).map(|key| format!("set {key} {rest}")).collect();
+            client.ask(&(sets.concat() + "mn\r\n"), "MN\r\n");
+        }
+        let taken = node.peak_kb() - empty;
+        assert!(
+            taken < LIMIT_MB * 1024 * 107 / 100,
+            "{taken} kB are taken with values of {len} bytes"
+        );
+    }
+}
+
+#[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn memory_that_many_namespaces_give_up_is_not_kept_twice_on_linux() {
     let namespaces: Vec<_> =
