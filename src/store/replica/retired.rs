@@ -29,7 +29,7 @@ pub(crate) struct Retired {
     removed: CachePadded<[AtomicU64; DropReason::ALL.len() + 1]>,
 }
 
-/// Why a node has dropped items after an outage.
+/// Why a node has dropped items while catching up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
     /// Their keys were written without this node.
@@ -58,8 +58,8 @@ impl DropReason {
     #[must_use]
     pub fn explanation(self) -> &'static str {
         match self {
-            Self::Overwritten => "of writes on other nodes during an outage",
-            Self::Unjournaled => "no journal tells which keys were written during an outage",
+            Self::Overwritten => "of writes that this node has missed",
+            Self::Unjournaled => "no journal tells which writes this node has missed",
             Self::Fallback => "the owners are back, and writes on fallback nodes are not passed on",
         }
     }
