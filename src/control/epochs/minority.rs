@@ -32,11 +32,11 @@ pub(crate) struct Census {
 impl Census {
     pub(crate) fn of(known: &Knowledge) -> Self {
         let membership = known.membership();
+        let ended = membership.ended();
         let owners = known.rings().map_or(&[][..], RingState::read_nodes);
         let silent = owners.iter().map(|owner| owner.id).filter(|&node| {
             known.members().find(node).is_some_and(|member| !member.is_live())
-                && !membership.has_exited(node)
-                && !membership.has_shut_down(node)
+                && !ended.contains(&node)
         });
         Self {
             owners: owners.len(),
