@@ -190,8 +190,8 @@ def compare_idle(options):
         p99 = spread([with_idle["p99_us"] / baseline["p99_us"] for baseline, with_idle in runs])
         rows.append([kind.name, f"{rss_max / MIB:.1f} MiB", f"{(after - before) / idle:.0f}", p99])
     return captioned_table(
-        f"{idle:,} idle connections",
-        ["Server", "RSS", "Bytes each", "p99 of 16 active, with / without idle"],
+        f"With {idle:,} idle connections beside 16 active ones",
+        ["Server", "RSS", "Bytes per connection", "p99 vs. no idle connections"],
         rows,
     )
 

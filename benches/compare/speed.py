@@ -15,6 +15,7 @@ from sides import (
 )
 
 LATENCIES = {"p50": "p50_us", "p99": "p99_us", "p99.9": "p999_us"}
+COLUMNS = ["CPU, µs", "CPU ratio", "Throughput ratio", "p99, µs"]
 SMALL = Data("--keys 100k")
 LARGE = Data("--keys 1k --value-bytes 100KiB")
 GET = "--reads 100%"
@@ -24,23 +25,23 @@ PIPELINE = "--pipeline 16"
 
 SERVERS = [Contender(kind.name, kind.alone) for kind in (Ringcached, Memcached, Valkey, Redis)]
 SERVER_ROWS = [
-    Row("90/10, no pipeline", SMALL, SERVERS),
-    Row("get pipelined 16", SMALL, SERVERS, f"{GET} {PIPELINE}"),
-    Row("mg pipelined 16", SMALL, SERVERS, f"{GET} {PIPELINE} --protocol meta"),
-    Row("set pipelined 16", SMALL, SERVERS, f"{SET} {PIPELINE}"),
-    Row("90/10 pipelined 16", SMALL, SERVERS, PIPELINE),
-    Row("multiget of 100", SMALL, SERVERS, MULTIGET),
+    Row("90% reads", SMALL, SERVERS),
+    Row("`get`, pipelined", SMALL, SERVERS, f"{GET} {PIPELINE}"),
+    Row("`mg`, pipelined", SMALL, SERVERS, f"{GET} {PIPELINE} --protocol meta"),
+    Row("`set`, pipelined", SMALL, SERVERS, f"{SET} {PIPELINE}"),
+    Row("90% reads, pipelined", SMALL, SERVERS, PIPELINE),
+    Row("100 keys per read", SMALL, SERVERS, MULTIGET),
     Row("100 KiB values", LARGE, SERVERS),
 ]
 ONE_CORE = Suite(
-    "One server core, 16 connections",
+    "One core for the server, 16 connections",
     SERVER_ROWS,
     "--reads 90% --connections 16 --threads 1",
     server_cores=(0,),
     load_cores=(1,),
 )
 TWO_CORES = Suite(
-    "Two shared cores, 64 connections",
+    "Two cores for server and clients together, 64 connections",
     SERVER_ROWS,
     "--reads 90% --connections 64 --threads 2",
     server_threads=2,
@@ -50,50 +51,63 @@ TWO_CORES = Suite(
 
 # With `--ring=primary`, each connection only requests the keys whose primary is its own node.
 ACK_ONE = Contender(
-    "ack one", partial(ringcached_cluster, flag="--write-ack=one"), "--ring=primary"
+    "`--write-ack one`", partial(ringcached_cluster, flag="--write-ack=one"), "--ring=primary"
 )
 ACK_ALL = Contender(
-    "ack all", partial(ringcached_cluster, flag="--write-ack=all"), "--ring=primary"
+    "ringcached", partial(ringcached_cluster, flag="--write-ack=all"), "--ring=primary"
 )
-ANY_NODE = Contender("any node", ACK_ALL.start, "--ring=any")
+ANY_NODE = Contender("ringcached", ACK_ALL.start, "--ring=any")
 # By default, replicas and mirrors would answer many of the reads that are meant to be forwarded.
 PRIMARY_READS = partial(ringcached_cluster, flag="--read-from=primary")
 FORWARDED = Contender("forwarded", PRIMARY_READS, "--ring=other")
 LOCAL = Contender("local", PRIMARY_READS, "--ring=primary")
 REDIS = Contender("Redis", redis_cluster, "--ring=primary")
 # `WAIT 1 0` after each set gives the guarantee of `--write-ack all`, and counts towards its latency.
-WAIT_EACH = Contender("Redis, WAIT each", redis_cluster, "--ring=primary --wait each")
-WAIT_BATCH = Contender("Redis, WAIT per batch", redis_cluster, "--ring=primary --wait batch")
+WAIT_EACH = Contender("Redis, `WAIT` per write", redis_cluster, "--ring=primary --wait each")
+WAIT_BATCH = Contender("Redis, `WAIT` per pipeline", redis_cluster, "--ring=primary --wait batch")
 PROXY = Contender("twemproxy", proxied_memcached)
 CLUSTERS = Suite(
-    "Whole clusters",
+    "Three nodes, 15 connections",
     [
-        Row("90/10 pipelined 16", SMALL, [ACK_ONE, REDIS], PIPELINE),
-        Row("90/10 pipelined 16", SMALL, [ACK_ALL, WAIT_EACH], PIPELINE),
-        Row("90/10 pipelined 16", SMALL, [ACK_ALL, WAIT_BATCH], PIPELINE),
-        Row("set pipelined 16", SMALL, [ACK_ALL, WAIT_EACH], f"{SET} {PIPELINE}"),
-        Row("set pipelined 16", SMALL, [ACK_ALL, WAIT_BATCH], f"{SET} {PIPELINE}"),
-        Row("set, no pipeline", SMALL, [ACK_ALL, WAIT_EACH], SET),
-        Row("get, no pipeline", SMALL, [ANY_NODE, PROXY], GET),
-        Row("get pipelined 16", SMALL, [ANY_NODE, PROXY], f"{GET} {PIPELINE}"),
-        Row("multiget of 100", SMALL, [ANY_NODE, PROXY], MULTIGET),
-        Row("multiget of 100 pipelined 16", SMALL, [ANY_NODE, PROXY], f"{MULTIGET} {PIPELINE}"),
+        Row("90% reads, pipelined", SMALL, [ACK_ONE, REDIS], PIPELINE),
+        Row("90% reads, pipelined", SMALL, [ACK_ALL, WAIT_EACH], PIPELINE),
+        Row("90% reads, pipelined", SMALL, [ACK_ALL, WAIT_BATCH], PIPELINE),
+        Row("`set`, pipelined", SMALL, [ACK_ALL, WAIT_EACH], f"{SET} {PIPELINE}"),
+        Row("`set`, pipelined", SMALL, [ACK_ALL, WAIT_BATCH], f"{SET} {PIPELINE}"),
+        Row("`set`", SMALL, [ACK_ALL, WAIT_EACH], SET),
+        Row("`get`", SMALL, [ANY_NODE, PROXY], GET),
+        Row("`get`, pipelined", SMALL, [ANY_NODE, PROXY], f"{GET} {PIPELINE}"),
+        Row("100 keys per read", SMALL, [ANY_NODE, PROXY], MULTIGET),
+        Row("100 keys per read, pipelined", SMALL, [ANY_NODE, PROXY], f"{MULTIGET} {PIPELINE}"),
     ],
     "--connections 15 --threads 1",
 )
 FORWARDING = Suite(
-    "Latency on an otherwise idle cluster, in µs",
+    "The latency of a read in an otherwise idle cluster, in µs",
     [Row("get", SMALL, [FORWARDED, LOCAL], f"{GET} --connections 1")],
     CLUSTERS.load,
 )
 
 
 def compare_servers(options):
-    return "\n\n".join(ratio_table(suite, options) for suite in (ONE_CORE, TWO_CORES))
+    return "\n\n".join(server_table(suite, options) for suite in (ONE_CORE, TWO_CORES))
+
+
+def server_table(suite, options):
+    names = " / ".join(server.name for server in SERVERS)
+    return captioned_table(
+        f"{suite.title}. Times are for {names}, and ratios are to {SERVERS[1].name}",
+        ["Load", *COLUMNS],
+        [[outcome.row.name, *cells(outcome)] for outcome in suite.measure(options)],
+    )
 
 
 def compare_clusters(options):
-    return ratio_table(CLUSTERS, options)
+    rows = [
+        [outcome.row.name, " / ".join(outcome.runs), *cells(outcome)]
+        for outcome in CLUSTERS.measure(options)
+    ]
+    return captioned_table(CLUSTERS.title, ["Load", "Sides", *COLUMNS], rows)
 
 
 def compare_forwarding(options):
@@ -106,29 +120,18 @@ def compare_forwarding(options):
         ]
         for name, figure in LATENCIES.items()
     ]
-    return captioned_table(FORWARDING.title, ["", " / ".join(outcome.runs), "difference"], rows)
-
-
-def ratio_table(suite, options):
-    outcomes = suite.measure(options)
-    lineups = {" / ".join(outcome.runs) for outcome in outcomes}
-    is_uniform = len(lineups) == 1
-    rows = [
-        [
-            outcome.row.name + ("" if is_uniform else f": {' / '.join(outcome.runs)}"),
-            medians(outcome, CPU, digits=2),
-            spread(outcome.ratios(CPU)),
-            spread(outcome.ratios("ops_per_s")),
-            medians(outcome, "p99_us"),
-        ]
-        for outcome in outcomes
-    ]
-    title = suite.title + (f" ({lineups.pop()})" if is_uniform else "")
     return captioned_table(
-        f"{title}; ratios are the first side over the second",
-        ["Load", "CPU, µs", "CPU ratio", "Throughput ratio", "p99, µs"],
-        rows,
+        FORWARDING.title, ["Percentile", " / ".join(outcome.runs).capitalize(), "Difference"], rows
     )
+
+
+def cells(outcome):
+    return [
+        medians(outcome, CPU, digits=2),
+        spread(outcome.ratios(CPU)),
+        spread(outcome.ratios("ops_per_s")),
+        medians(outcome, "p99_us"),
+    ]
 
 
 def medians(outcome, figure, digits=0):
