@@ -6,6 +6,9 @@ use ringcached_ring::KeyHash;
 /// Fingerprints in one bucket. A new one replaces the oldest.
 const WAYS: usize = 4;
 
+/// A table shrinks once it is this many times too large.
+const SHRINK_FACTOR: usize = 8;
+
 /// Bytes for each remembered key.
 pub(crate) const BYTES_PER_KEY: usize = 2;
 
@@ -16,11 +19,11 @@ pub(crate) struct GhostKeys {
 }
 
 impl GhostKeys {
-    /// Grows the capacity to about `keys`. Growing forgets all remembered keys.
+    /// Adjusts the capacity to about `keys`. That forgets all remembered keys, so it shrinks only by large steps.
     #[inline]
-    pub(crate) fn reach(&mut self, keys: usize) {
+    pub(crate) fn fit(&mut self, keys: usize) {
         let buckets = (keys / WAYS).max(1);
-        if buckets > self.buckets.len() {
+        if buckets > self.buckets.len() || buckets * SHRINK_FACTOR <= self.buckets.len() {
             self.buckets = vec![[0; WAYS]; buckets.next_power_of_two()].into_boxed_slice();
         }
     }
@@ -74,7 +77,7 @@ mod tests {
         let mut ghost = GhostKeys::default();
         ghost.remember(hash(0));
         assert!(!ghost.recall(hash(0)), "there is no room yet");
-        ghost.reach(4096);
+        ghost.fit(4096);
         (0..4096).for_each(|n| ghost.remember(hash(n)));
         let recalled = (2048..4096).filter(|&n| ghost.recall(hash(n))).count();
         assert!(recalled > 1700, "{recalled} of the last 2048");
@@ -83,9 +86,19 @@ mod tests {
     }
 
     #[test]
+    fn shrinks_only_when_it_is_far_too_large() {
+        let mut ghost = GhostKeys::default();
+        let capacities = [4096, 1024, 256].map(|keys| {
+            ghost.fit(keys);
+            ghost.bytes() / BYTES_PER_KEY
+        });
+        assert_eq!(capacities, [4096, 4096, 256]);
+    }
+
+    #[test]
     fn recalls_once() {
         let mut ghost = GhostKeys::default();
-        ghost.reach(64);
+        ghost.fit(64);
         ghost.remember(hash(1));
         assert!(ghost.recall(hash(1)));
         assert!(!ghost.recall(hash(1)));

@@ -138,7 +138,7 @@ impl RecordLog {
     /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
     pub(crate) fn remember_missing_replica(&mut self, hash: KeyHash) -> bool {
         let was_ghost = self.spare_ghost.recall(hash);
-        self.spare_ghost.reach(self.spare_items.max(SPARE_GHOSTS_MIN));
+        self.spare_ghost.fit(self.spare_items.max(SPARE_GHOSTS_MIN));
         self.spare_ghost.remember(hash);
         was_ghost
     }
@@ -377,7 +377,7 @@ impl RecordLog {
         if queue.kind == QueueKind::Small && queue.group.is_spare() {
             self.remember_missing_replica(hash);
         } else if queue.kind == QueueKind::Small {
-            self.ghost.reach(self.items);
+            self.ghost.fit(self.items);
             self.ghost.remember(hash);
         }
         self.groups.get_mut(queue.group).stats_mut().evicted += 1;
