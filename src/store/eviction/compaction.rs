@@ -9,10 +9,12 @@ use crate::shared::StoreShared;
 use ringcached_protocol::item::Timestamp;
 use std::cmp::Reverse;
 
-/// Segments are compacted while more than this part of all words is dead (1 / 8). Only segments
-/// less than three quarters live qualify: copying more would cost more than it frees.
-const DEAD_PART: usize = 8;
-const WORTH_COPYING: u32 = SEGMENT_WORDS as u32 / 4 * 3;
+/// A segment is worth copying if more than this part of it is dead (1 / 4). Otherwise evicting is cheaper.
+/// Compaction begins when half that part of the whole stripe is dead.
+const DEAD_PART: usize = 4;
+
+/// A store that would have to refuse a write copies segments with a smaller dead part (1 / 12).
+pub(crate) const DEAD_PART_WITHOUT_EVICTION: usize = 12;
 
 /// A search looks at every segment, and with many namespaces a stripe has thousands of small ones. So one
 /// search picks this part of them (1 / 16).
@@ -49,7 +51,9 @@ impl Compactor {
         words: usize,
         now: Timestamp,
     ) -> Option<usize> {
-        if self.victim.is_none() && self.dead_words(log) > log.queued_words() / DEAD_PART {
+        if self.victim.is_none()
+            && self.dead_words(log) > log.queued_words() / (2 * dead_part(shared))
+        {
             self.victim =
                 self.next_victim(log, shared).map(|segment| Victim { segment, cursor: 0 });
         }
@@ -84,7 +88,7 @@ impl Compactor {
         self.pause_words = self.pause_words.min(log.live_words() / 8);
         loop {
             if self.picked.is_empty() && (self.pause_words == 0 || !shared.evicts) {
-                self.search(log);
+                self.search(log, shared);
             }
             if let Some(segment) = log.take_sparse(self.picked.pop()?) {
                 return Some(segment);
@@ -93,11 +97,12 @@ impl Compactor {
     }
 
     #[inline(never)]
-    fn search(&mut self, log: &RecordLog) {
+    fn search(&mut self, log: &RecordLog, shared: &StoreShared) {
+        let worth_copying = (SEGMENT_WORDS - SEGMENT_WORDS / dead_part(shared)) as u32;
         let mut segments = 0;
         for queue in log.groups().queues() {
             segments += queue.len();
-            queue.find_sparse(WORTH_COPYING, &mut self.picked);
+            queue.find_sparse(worth_copying, &mut self.picked);
         }
         let picked_max = segments.div_ceil(PICKED_PART);
         if self.picked.len() > picked_max {
@@ -108,6 +113,10 @@ impl Compactor {
         }
         self.picked.sort_unstable_by_key(|segment| Reverse(segment.fullness()));
     }
+}
+
+fn dead_part(shared: &StoreShared) -> usize {
+    if shared.evicts { DEAD_PART } else { DEAD_PART_WITHOUT_EVICTION }
 }
 
 impl Victim {

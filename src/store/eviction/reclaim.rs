@@ -18,7 +18,7 @@
 //! waits for all of it. If another stripe has taken memory beyond the limit, the stripe frees
 //! exactly as much.
 
-use crate::eviction::compaction::Compactor;
+use crate::eviction::compaction::{Compactor, DEAD_PART_WITHOUT_EVICTION};
 use crate::eviction::order::{EvictionPlan, EvictionRun};
 use crate::eviction::scan::{EvictionScan, ScanProgress, queue_with_garbage};
 use crate::log::arena::{SEGMENT_BYTES, SEGMENT_WORDS, SMALL_SEGMENT_WORDS};
@@ -56,8 +56,9 @@ const SCANNED_PER_WRITTEN_WORD: usize = 3;
 /// memory is far over its limit.
 const RESCUED_PER_BYTE: usize = 16;
 
-/// Words scanned for each word written while the stripe exceeds its share.
-const SCANNED_PER_WORD_OVER_LIMIT: usize = 12;
+/// Words scanned for each word written while the stripe exceeds its share. Even in the fullest segments that
+/// are compacted, that frees as much as was written.
+const SCANNED_PER_WORD_OVER_LIMIT: usize = DEAD_PART_WITHOUT_EVICTION;
 
 /// Words that one call of the crawler scans under the stripe's lock: a tenth of a millisecond for
 /// small items.
@@ -219,7 +220,8 @@ impl Reclaimer {
         }
         // Freeing twice the new value's size is enough: after the limit was lowered, each such
         // write reduces the excess.
-        let enough = log.claimed_bytes().saturating_sub(2 * bytes);
+        let before = log.claimed_bytes();
+        let enough = before.saturating_sub(2 * bytes);
         let rescue_limit = self.rescue_limit(bytes);
         while shared.memory.is_over(bytes) && log.claimed_bytes() > enough {
             if log.give_back_spare(shared) {
@@ -236,7 +238,8 @@ impl Reclaimer {
                 break;
             }
         }
-        shared.evicts || !shared.memory.is_over(bytes)
+        // What was freed may still be in the pool, where the next values find it.
+        shared.evicts || !shared.memory.is_over(bytes) || log.claimed_bytes() + bytes <= before
     }
 
     /// Evicts part of the excess, looking at no more than `records_max` records. Returns the number
@@ -387,9 +390,8 @@ impl Reclaimer {
         let tombstones = log.queue(QueueId::TOMBSTONES);
         let tombstone = EvictionRun::of_one_record(QueueId::TOMBSTONES);
         if !shared.evicts {
-            // Only tombstones make room: losing one is better than refusing a write.
-            let has_enough = tombstones.len() >= TOMBSTONE_SEGMENTS_MIN;
-            return self.scan.step(log, has_enough.then_some(tombstone)?, shared, now);
+            let queue = queue_without_eviction(log, shared, now)?;
+            return self.scan.step(log, EvictionRun::of_one_record(queue), shared, now);
         }
         let tombstone_words = tombstones.words();
         let kept_words = (log.queued_words() + log.large_bytes() / 4) / TOMBSTONES_PART;
@@ -455,6 +457,17 @@ impl Reclaimer {
         self.plan = order.plan(&survey);
         self.plan.next_run(order)
     }
+}
+
+/// A queue whose oldest record may go although eviction is off. Losing a tombstone is better than refusing a write.
+fn queue_without_eviction(
+    log: &RecordLog,
+    shared: &StoreShared,
+    now: Timestamp,
+) -> Option<QueueId> {
+    let garbage = log.groups().ids().find_map(|group| queue_with_garbage(log, shared, group, now));
+    let has_tombstones = log.queue(QueueId::TOMBSTONES).len() >= TOMBSTONE_SEGMENTS_MIN;
+    garbage.or(has_tombstones.then_some(QueueId::TOMBSTONES))
 }
 
 /// Whether a stripe with nothing to evict may take memory that the others then have to free.

@@ -11,7 +11,8 @@ use crate::stripe::ExistingRecord;
 use ringcached_ring::KeyHash;
 
 /// Words of the longest record that is overwritten in place. Readers of the index shard wait
-/// meanwhile; 4 KiB take a tenth of a microsecond.
+/// meanwhile; 4 KiB take a tenth of a microsecond. A store that doesn't evict has no such limit, because it
+/// may have no room for a second record.
 const WORDS_MAX: usize = 1 << 10;
 
 /// Overwrites the record of an item if the new one has exactly its length. The write counts as
@@ -26,7 +27,7 @@ pub(crate) fn overwrite(
 ) -> Option<Written> {
     let ExistingRecord { place, old, .. } = present?;
     let words = new.words();
-    if new.is_large() || words > WORDS_MAX {
+    if new.is_large() || words > WORDS_MAX && shared.evicts {
         return None;
     }
     let locked = shared.arena.segment(place.segment)?;

@@ -176,6 +176,74 @@ fn assert_refuses_until_items_are_deleted(cache: &TestCache) {
     assert_eq!(cache.set(&key(0), &value_of(0, 0, 500)), Outcome::Stored);
 }
 
+/// A store without eviction that has been offered too many values of this length, and the keys that it took.
+fn filled_without_eviction(len: usize) -> (TestCache, Vec<[u8; 16]>) {
+    let cache = TestCache::with(&StoreConfig { evicts: false, ..config(2 * MEMORY) });
+    let value = vec![7; len];
+    let offered = (0..3 * MEMORY / len as u64).map(key);
+    let keys = offered.filter(|key| cache.set(key, &value) == Outcome::Stored).collect();
+    (cache, keys)
+}
+
+fn assert_within_limit_without_evictions(cache: &TestCache) {
+    let stats = cache.store.stats();
+    assert!(stats.evicted == 0 && stats.memory <= stats.memory_limit * 104 / 100, "{stats:?}");
+}
+
+#[test]
+fn a_full_store_without_eviction_takes_overwrites_of_the_same_length() {
+    let (cache, keys) = filled_without_eviction(5000);
+    for key in keys.iter().step_by(5) {
+        assert_eq!(cache.set(key, &[8; 5000]), Outcome::Stored);
+    }
+}
+
+#[test]
+fn a_nearly_full_store_without_eviction_takes_overwrites_of_changing_lengths() {
+    let (cache, keys) = filled_without_eviction(5000);
+    let (deleted, kept) = keys.split_at(keys.len() / 8);
+    for key in deleted {
+        cache.apply(key, &crate::tests::delete());
+    }
+    let mut random = Random::new(2);
+    for _ in 0..30_000 {
+        let key = kept[random.below(kept.len() as u64) as usize];
+        let len = random.within(4900..=5100) as usize;
+        assert_eq!(cache.set(&key, &[8; 5100][..len]), Outcome::Stored);
+    }
+    assert_within_limit_without_evictions(&cache);
+}
+
+#[test]
+fn a_store_without_eviction_reuses_the_room_of_scattered_deletes() {
+    let (cache, keys) = filled_without_eviction(1000);
+    for key in keys.iter().step_by(5) {
+        cache.apply(key, &crate::tests::delete());
+    }
+    for number in 100_000..120_000 {
+        cache.set(&key(number), &[8; 1000]);
+    }
+    let items = cache.store.stats().items as usize;
+    assert!(items >= keys.len() * 95 / 100, "{items} items, and {} before", keys.len());
+    assert_within_limit_without_evictions(&cache);
+}
+
+#[test]
+fn a_store_without_eviction_has_room_right_after_a_flush() {
+    for len in [1000, 500_000] {
+        let (cache, keys) = filled_without_eviction(len);
+        cache.store.flushes().flush(cache.now, cache.now);
+        for number in 0..keys.len() as u64 / 2 {
+            assert_eq!(
+                cache.set(&key(100_000 + number), &vec![8; len]),
+                Outcome::Stored,
+                "value {number} of {len} bytes"
+            );
+        }
+        assert_within_limit_without_evictions(&cache);
+    }
+}
+
 #[test]
 fn an_oversized_write_is_refused_and_keeps_the_old_value() {
     let cache = TestCache::new(MEMORY);
