@@ -27,6 +27,17 @@ fn claimed_lengths_allocate_no_memory() {
 }
 
 #[test]
+fn the_value_of_a_key_with_a_space_is_not_executed() {
+    for line in ["set my key 0 0 9", "add a b c 0 0 9 noreply", "cas my key 0 0 9 1", "ms user 0 9"]
+    {
+        let mut client = Client::new();
+        let reply = client.ask(&format!("{line}\r\nxxversion\r\n"));
+        assert_eq!(reply, "CLIENT_ERROR bad command line format\r\n", "{line}");
+        assert!(client.closed, "{line}");
+    }
+}
+
+#[test]
 fn a_value_without_a_valid_length_is_never_executed() {
     let classic =
         ["set", "add", "replace", "append", "prepend", "cas"].map(|name| format!("{name} k 0 0"));

@@ -169,11 +169,23 @@ pub fn claimed_body(line: &[u8]) -> Option<usize> {
     Some(length(length_word(line)?)? + 2)
 }
 
-/// Whether a line announces a value without a valid length. Nothing after it can be trusted to be a
+/// Whether a refused line announces a value without a valid length. Nothing after it can be trusted to be a
 /// command, because the end of the value is unknown.
 #[must_use]
 pub fn lacks_length(line: &[u8]) -> bool {
-    length_word(line).is_some_and(|word| length(word).is_none())
+    length_word(line).is_some_and(|word| length(word).is_none() || has_surplus_number(line))
+}
+
+/// Whether a storage command goes on with a number after its last one. A space in the key does that, and
+/// shifts another number into the place of the length.
+fn has_surplus_number(line: &[u8]) -> bool {
+    let mut words = Tokens::new(line);
+    let fields = match words.next() {
+        Some(b"ms") => 2,
+        Some(b"cas") => 5,
+        _ => 4,
+    };
+    words.skip(fields).any(|word| unsigned(word).is_some())
 }
 
 /// The word in which a storage command states its length. It is empty if the line ends too early.
