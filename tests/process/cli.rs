@@ -685,25 +685,6 @@ zone = "us"
     }
 
     #[test]
-    fn files_take_the_slots_of_every_size() {
-        let folder = Folder::new();
-        let nodes: Vec<Value> =
-            (0..129).map(|number| serde_json::json!({"name": format!("n{number}")})).collect();
-        let path = file(
-            &folder,
-            "many.json",
-            &serde_json::json!({"vnodes": 8, "node": nodes}).to_string(),
-        );
-        let slots = |options: &str| {
-            let shown = json(&format!("ring show -o json {options}"));
-            number(&shown["layout"]["slots"])
-        };
-        assert_eq!(slots(&format!("--cluster-file {path}")), 1 << 16);
-        assert_eq!(slots("--nodes 129 --vnodes 8"), 1 << 18);
-        assert!(run("ring show --help").answer().contains("65536 for a file"));
-    }
-
-    #[test]
     fn bad_options_are_explained() {
         let error_message =
             |options: &str| run(&format!("ring show --nodes 2 {options}")).error_message(2);

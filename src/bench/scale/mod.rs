@@ -156,10 +156,9 @@ impl Trial {
         })
     }
 
-    /// The default ring layout for this number of nodes.
+    /// The ring layout of a running cluster.
     fn layout(&self) -> Layout {
-        let slot_bits = Layout::slot_bits_for(self.nodes);
-        Layout { seed: self.seed, slot_bits, ..Layout::default() }
+        Layout { seed: self.seed, ..Layout::default() }
     }
 }
 

@@ -62,7 +62,7 @@ struct PlannedClusterArgs {
     /// Number of copies of each key [default: 2]
     #[arg(long, value_name = "N")]
     copies: Option<u8>,
-    /// Number of slots, a power of two [default: depends on --nodes; 65536 for a file]
+    /// Number of slots, a power of two [default: 65536]
     #[arg(long = "slots", value_name = "N", value_parser = units::slot_bits)]
     slot_bits: Option<u8>,
     /// Virtual nodes for each unit of weight [default: 8192]
@@ -112,14 +112,9 @@ impl PlannedClusterArgs {
         Cluster::new(layout, members.collect())
     }
 
-    /// Combines the options, the file and the defaults. A file may describe a running cluster,
-    /// whose number of slots was fixed when it began, so only `--nodes` derives that number from
-    /// the size.
+    /// Combines the options, the file and the defaults, which are those of a running cluster.
     fn layout(&self, described: &Description) -> Layout {
-        let mut default = Layout::default();
-        if self.cluster_file.is_none() {
-            default.slot_bits = Layout::slot_bits_for(described.nodes.len());
-        }
+        let default = Layout::default();
         Layout {
             seed: self.seed.or(described.seed).unwrap_or(default.seed),
             slot_bits: self.slot_bits.or(described.slot_bits).unwrap_or(default.slot_bits),
@@ -310,7 +305,7 @@ mod tests {
         let layout = Layout::default();
         let defaults = [
             ("--copies", layout.copies.to_string()),
-            ("--slots", format!("depends on --nodes; {} for a file", layout.slots())),
+            ("--slots", layout.slots().to_string()),
             ("--vnodes", layout.vnodes.to_string()),
             ("--bound", layout.bound.to_string()),
             ("--seed", layout.seed.to_string()),
@@ -322,14 +317,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_number_of_nodes_chooses_slots() {
+    fn a_cluster_of_any_size_has_the_slots_of_a_running_one_unless_its_file_differs() {
         let line = Line::try_parse_from(["test", "--cluster-file", "-"]).unwrap().cluster.planned;
-        for (nodes, slot_bits) in [(1, 16), (129, 18), (401, 20)] {
-            let described = Description::of_nodes(nodes);
-            assert_eq!(line.layout(&described).slot_bits, 16);
-            let numbered = cluster(&format!("--nodes {nodes}"));
-            assert_eq!(numbered.layout().slot_bits, slot_bits);
-        }
+        assert_eq!(*cluster("--nodes 500").layout(), Layout::default());
         let description = Description { slot_bits: Some(9), ..Description::of_nodes(3) };
         assert_eq!(line.layout(&description).slot_bits, 9);
     }
