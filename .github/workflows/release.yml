@@ -39,6 +39,16 @@ jobs:
             exit 1
           fi
 
+      # Published crates can't be replaced.
+      - name: Check that the release has been prepared
+        run: |
+          if grep -F "${GITHUB_REF_NAME#v} (unreleased)" CHANGELOG.md ||
+            grep "No release has been published" docs/install.md ||
+            ! grep -q '^repository = ' Cargo.toml; then
+            echo "::error::Finish the first step under Releases in CONTRIBUTING.md."
+            exit 1
+          fi
+
       - name: Compare the libraries with the previous release
         run: .ci/semver
 
