@@ -46,7 +46,10 @@ fn an_index_that_grows_and_shrinks_stays_within_the_limit() {
         for _ in 0..batches {
             let sets: Vec<_> =
                 keys.by_ref().take(1000).map(|key| format!("set {key} {rest}")).collect();
-            client.ask(&(sets.concat() + "mn\r\n"), "MN\r\n");
+            client.send(sets.concat());
+            // This weighs the index. The crawler does so on a timer, which would make the peak depend on the
+            // speed of the machine.
+            client.lines("stats slabs\r\n");
         }
         let taken = node.peak_kb() - empty;
         assert!(
