@@ -52,8 +52,7 @@ fn set(world: &mut World, node: usize, key: &str, value: &str) {
 }
 
 /// A node that finds no peers starts a cluster of its own, and joins the older cluster once it
-/// hears of it. Nothing of the older cluster is missed. Of keys written on both sides, the newer
-/// value stays.
+/// hears of it. Only the keys that it has written alone miss afterwards.
 #[test]
 #[ignore = "full suite"]
 fn a_standalone_node_joins_an_older_cluster() {
