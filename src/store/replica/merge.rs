@@ -3,8 +3,7 @@
 
 use ringcached_protocol::item::Version;
 
-/// Seconds that a tombstone is kept. It only has to outlast the copies in flight. After that it saves
-/// misses: a node that returns within this time loses the deleted item, and no other of its slot.
+/// Seconds that a tombstone is kept. It only has to outlast the copies in flight.
 pub const TOMBSTONE_S: u32 = 60;
 
 /// The longest time in milliseconds between a write and the acknowledgement of its copies.
