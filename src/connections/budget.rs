@@ -41,8 +41,8 @@ const CHUNKS_PER_SHARE: usize = 32;
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct Budget {
-    /// Bytes that no thread has borrowed. It is negative while a connection that was told to release
-    /// memory has not done so yet.
+    /// Bytes that no thread has borrowed. It is negative while memory is in use that other connections
+    /// are about to release.
     pool: AtomicIsize,
     bytes: usize,
     /// The most idle bytes that one account keeps.

@@ -10,7 +10,7 @@
 
 use super::buffers::{ConnectionBuffers, PartialValue};
 use super::record::{CloseReason, CloseSignal, ConnectionPhase};
-use super::registry::ReclaimFrom;
+use super::registry::MemoryUse;
 use super::stream::{Stream, has_input, poll_send, poll_sent};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, Next, Output, Progress};
@@ -31,6 +31,10 @@ const INPUT_BEFORE_BULK_BYTES: usize = 16 << 10;
 /// Maximum bytes of an unfinished request that are copied in front of the next input. With a longer
 /// one only the new input is copied. A client that sends single bytes therefore costs little.
 const INPUT_JOINED_BYTES_MAX: usize = 4 << 10;
+
+/// Input of this many bytes needs room in the memory budget before it is executed. Refusing it later
+/// would not take its values back from the links to other nodes.
+const BULK_INPUT_BYTES: usize = 32 << 10;
 
 /// Maximum bytes of input that one connection keeps for an unfinished request: the longest line and
 /// one full read. The protocols refuse longer requests before that.
@@ -96,8 +100,10 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
         loop {
             match self.slot.record.close_signal() {
                 CloseSignal::Abort => return self.poll_abort(cx),
-                CloseSignal::ReleaseMemory if self.slot.has_memory() => self.refuse(OUT_OF_MEMORY),
-                // The connection has released its memory since the signal, so it may go on.
+                CloseSignal::ReleaseMemory if self.slot.can_release_memory() => {
+                    self.refuse(OUT_OF_MEMORY);
+                }
+                // The connection has released or handed on its memory since the signal, so it may go on.
                 CloseSignal::ReleaseMemory => self.slot.record.clear_memory_signal(),
                 CloseSignal::Finish | CloseSignal::None => {}
             }
@@ -158,6 +164,12 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     /// Whether replies wait to be sent.
     fn is_sending(&self) -> bool {
         self.buffers.as_ref().is_some_and(|buffers| buffers.unsent.is_some())
+    }
+
+    /// Whether forwarded requests make up more than a quarter of the connection's memory. A few bytes
+    /// of them must not protect a large buffer from being reclaimed.
+    fn is_forwarding(&self) -> bool {
+        self.handler.forwarded() > self.slot.record.reserved() / 4
     }
 
     /// Waits for more input, or closes the connection during a shutdown: all received requests are
@@ -250,6 +262,15 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             return Poll::Ready(Ok(BatchOutcome::Done));
         }
         worker.connections().count_read(received);
+        if buffered + received >= BULK_INPUT_BYTES
+            && self
+                .slot
+                .reserve(self.slot.record.reserved() + received, MemoryUse::BulkInput)
+                .is_err()
+        {
+            self.refuse(OUT_OF_MEMORY);
+            return Poll::Ready(Ok(BatchOutcome::Done));
+        }
         if joined < buffered {
             self.buffers_mut().input.extend_from_slice(&input[..received]);
             return Poll::Ready(self.answer_buffered(cx));
@@ -379,7 +400,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             }
             self.slot.worker.connections().count_read(received);
             self.slot.record.count_transfer(received, self.slot.worker.now_s());
-            if self.slot.reserve(body.bytes(), ReclaimFrom::StalledReadersFirst).is_err() {
+            if self.slot.reserve(body.bytes(), MemoryUse::BulkInput).is_err() {
                 self.refuse(OUT_OF_MEMORY);
                 return Poll::Ready(Ok(()));
             }
@@ -412,11 +433,12 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     fn update_reservation(&mut self) {
         let buffered = self.buffers.as_ref().map_or(0, |buffers| buffers.bytes());
         let bytes = buffered + self.handler.held();
-        let reclaim = match self.step {
-            ConnectionStep::Body | ConnectionStep::AwaitReplies => ReclaimFrom::StalledReadersFirst,
-            _ => ReclaimFrom::Largest,
+        let purpose = match self.step {
+            ConnectionStep::Body => MemoryUse::BulkInput,
+            ConnectionStep::AwaitReplies => MemoryUse::PendingReplies,
+            _ => MemoryUse::Buffers,
         };
-        if self.slot.reserve(bytes, reclaim).is_err() {
+        if self.slot.reserve(bytes, purpose).is_err() {
             self.refuse(OUT_OF_MEMORY);
         }
     }
@@ -435,6 +457,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             | ConnectionStep::Refuse
             | ConnectionStep::LingeringClose => ConnectionPhase::Closing,
             ConnectionStep::Body => ConnectionPhase::Body,
+            ConnectionStep::AwaitReplies if self.is_forwarding() => ConnectionPhase::Forwarding,
             // Without a partial value or unsent replies, the buffers hold the start of a request.
             _ if self.buffers.is_some() => ConnectionPhase::Head,
             _ => ConnectionPhase::Idle,
@@ -460,7 +483,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             self.buffers_mut().unsent = Some(out);
         }
         // A reservation of zero bytes never fails.
-        let _ = self.slot.reserve(0, ReclaimFrom::Largest);
+        let _ = self.slot.reserve(0, MemoryUse::Buffers);
     }
 }
 

@@ -45,6 +45,12 @@ pub trait ConnectionHandler {
         0
     }
 
+    /// The part of [`ConnectionHandler::held`] that has been sent to other nodes. A wait for them must
+    /// have a deadline of its own.
+    fn forwarded(&self) -> usize {
+        0
+    }
+
     /// Drops all pending replies and frees their memory, because the connection ends.
     fn abandon(&mut self) {}
 

@@ -26,6 +26,9 @@ pub enum ConnectionPhase {
     Head,
     /// The connection waits for the rest of a large value.
     Body,
+    /// The connection waits for other nodes. Much of its memory is in the links to them, and would
+    /// stay there if it were closed.
+    Forwarding,
     /// The connection waits until the client reads its replies.
     Sending,
     /// The connection is closing.
@@ -174,7 +177,8 @@ impl ConnectionRecord {
             0 => ConnectionPhase::Idle,
             1 => ConnectionPhase::Head,
             2 => ConnectionPhase::Body,
-            3 => ConnectionPhase::Sending,
+            3 => ConnectionPhase::Forwarding,
+            4 => ConnectionPhase::Sending,
             _ => ConnectionPhase::Closing,
         }
     }
@@ -247,7 +251,7 @@ impl ConnectionRecord {
         self.send_first_signal(signal);
     }
 
-    /// Records that the connection holds no memory any more. Others that need memory have to choose
+    /// Records that the connection has no memory to release. Others that need memory have to choose
     /// another connection.
     pub(super) fn clear_memory_signal(&self) {
         let release = CloseSignal::ReleaseMemory as u8;

@@ -5,7 +5,7 @@
 //! pauses is taken only by the accepting thread and for statistics.
 
 use super::events::{ConnectionEvent, EventListener};
-use super::record::{CloseSignal, ConnectionRecord};
+use super::record::{CloseSignal, ConnectionPhase, ConnectionRecord};
 use ringcached_sync::Locked;
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -75,13 +75,15 @@ impl ConnectionList {
     }
 }
 
-/// Which connections have to give up their memory when the budget is exhausted.
+/// What a connection needs memory for. That decides who gives way when the budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReclaimFrom {
-    /// The connection that holds most.
-    Largest,
-    /// Clients that do not read their replies, and then the connection that holds most.
-    StalledReadersFirst,
+pub(super) enum MemoryUse {
+    /// An incomplete request, or unsent replies.
+    Buffers,
+    /// A large value or a long pipeline that has not been executed yet.
+    BulkInput,
+    /// Requests that other nodes are executing, or their replies.
+    PendingReplies,
 }
 
 /// Counters of rare events, shared by all workers.
@@ -227,13 +229,9 @@ impl ConnectionRegistry {
     /// Tells connections to release memory until `needed` bytes are on their way back, and returns
     /// how many are. Connections that were told earlier count.
     ///
+    /// Clients that do not read their replies are told first, unless the memory is only for buffers.
     /// The connection that holds most is told only if it holds more than `bytes`.
-    pub(super) fn request_memory(
-        &self,
-        needed: usize,
-        bytes: usize,
-        reclaim: ReclaimFrom,
-    ) -> usize {
+    pub(super) fn request_memory(&self, needed: usize, bytes: usize, purpose: MemoryUse) -> usize {
         let now_s = self.clock_s();
         let mut releasing = 0;
         let mut others = Vec::new();
@@ -241,10 +239,11 @@ impl ConnectionRegistry {
             for record in worker.list().all() {
                 match (record.reserved(), record.close_signal()) {
                     (0, _) => {}
+                    _ if record.phase() == ConnectionPhase::Forwarding => {}
                     (reserved, CloseSignal::ReleaseMemory) => releasing += reserved,
                     (reserved, CloseSignal::None) => {
-                        let ignores_replies = reclaim == ReclaimFrom::StalledReadersFirst
-                            && record.ignores_replies(now_s);
+                        let ignores_replies =
+                            purpose != MemoryUse::Buffers && record.ignores_replies(now_s);
                         if ignores_replies || reserved > bytes {
                             others.push((ignores_replies, reserved, Arc::clone(record)));
                         }
@@ -265,6 +264,17 @@ impl ConnectionRegistry {
             }
         }
         releasing
+    }
+
+    /// The memory that connections will release once other nodes have replied.
+    pub(super) fn forwarding_bytes(&self) -> usize {
+        let mut bytes = 0;
+        self.each(|record| {
+            if record.phase() == ConnectionPhase::Forwarding {
+                bytes += record.reserved();
+            }
+        });
+        bytes
     }
 
     /// The number of connections of each worker.

@@ -69,6 +69,8 @@ impl ClientTimeouts {
             ConnectionPhase::Idle => (self.idle_s, 0, ExpiredTimeout::Idle),
             ConnectionPhase::Head => (self.request_s, 0, ExpiredTimeout::Request),
             ConnectionPhase::Body => (self.request_s, extra_s, ExpiredTimeout::Request),
+            // Forwarded requests have their own deadline.
+            ConnectionPhase::Forwarding => return None,
             ConnectionPhase::Sending => (self.send_s, extra_s, ExpiredTimeout::Sending),
             ConnectionPhase::Closing => (CLOSE_S, 0, ExpiredTimeout::Closing),
         };

@@ -3,9 +3,9 @@
 use super::budget::{Budget, Credit, OverBudget, round_to_step};
 use super::events::ConnectionEvent;
 use super::output::Output;
-use super::record::{CloseReason, CloseSignal, ConnectionRecord, NewConnection};
+use super::record::{CloseReason, CloseSignal, ConnectionPhase, ConnectionRecord, NewConnection};
 use super::registry::{
-    ConnectionCounts, ConnectionPermit, ConnectionRegistry, ReclaimFrom, WorkerConnections,
+    ConnectionCounts, ConnectionPermit, ConnectionRegistry, MemoryUse, WorkerConnections,
 };
 use super::timeouts::ClientTimeouts;
 use std::cell::{Cell, RefCell};
@@ -24,6 +24,9 @@ pub const INPUT_BYTES: usize = 64 << 10;
 /// Seconds between two ticks, at most, unless the worker stalled. A tick that is slightly late may
 /// count as two on a clock of whole seconds.
 const TICKS_APART_S: u32 = 2;
+
+/// The budget may be overdrawn by one part in this many, against the memory of forwarded requests.
+const OVERDRAFT_PARTS: usize = 4;
 
 /// State that all connections of a worker share.
 pub(super) struct WorkerState {
@@ -109,7 +112,18 @@ impl WorkerState {
         let needed = self.credit.budget().take_largest_failed();
         if needed > 0 {
             // For replies of other nodes, only clients that do not read their replies are closed.
-            self.registry.request_memory(needed, usize::MAX, ReclaimFrom::StalledReadersFirst);
+            self.registry.request_memory(needed, usize::MAX, MemoryUse::PendingReplies);
+        }
+    }
+
+    /// How far a reservation may exceed the budget. Bulk input gets nothing, so when other nodes cannot
+    /// keep up with it, it is refused before small requests are.
+    fn overdraft(&self, purpose: MemoryUse) -> usize {
+        match purpose {
+            MemoryUse::BulkInput => 0,
+            MemoryUse::Buffers | MemoryUse::PendingReplies => {
+                self.registry.forwarding_bytes().min(self.credit.bytes() / OVERDRAFT_PARTS)
+            }
         }
     }
 
@@ -157,36 +171,40 @@ impl ConnectionSlot {
     ///
     /// Fails if that is this connection, or if this connection was told to release memory itself.
     #[inline]
-    pub(super) fn reserve(&mut self, bytes: usize, reclaim: ReclaimFrom) -> Result<(), OverBudget> {
+    pub(super) fn reserve(&mut self, bytes: usize, purpose: MemoryUse) -> Result<(), OverBudget> {
         let reserved = self.record.reserved();
         let bytes = round_to_step(bytes);
         if reserved == bytes {
             return Ok(());
         }
-        self.change_reservation(reserved, bytes, reclaim)
+        self.change_reservation(reserved, bytes, purpose)
     }
 
     fn change_reservation(
         &mut self,
         reserved: usize,
         bytes: usize,
-        reclaim: ReclaimFrom,
+        purpose: MemoryUse,
     ) -> Result<(), OverBudget> {
         let credit = &self.worker.credit;
         if let Err(error) = credit.resize(reserved, bytes, 0) {
             if self.record.close_signal() == CloseSignal::ReleaseMemory {
                 return Err(error);
             }
-            let releasing = self.worker.registry.request_memory(error.missing, bytes, reclaim);
+            let mut releasing = self.worker.overdraft(purpose);
+            if releasing < error.missing {
+                let needed = error.missing - releasing;
+                releasing += self.worker.registry.request_memory(needed, bytes, purpose);
+            }
             credit.resize(reserved, bytes, releasing)?;
         }
         self.record.set_reserved(bytes);
         Ok(())
     }
 
-    /// Whether the connection has memory of the budget reserved.
-    pub(super) fn has_memory(&self) -> bool {
-        self.record.reserved() > 0
+    /// Whether closing the connection would free memory of the budget.
+    pub(super) fn can_release_memory(&self) -> bool {
+        self.record.reserved() > 0 && self.record.phase() != ConnectionPhase::Forwarding
     }
 }
 

@@ -182,6 +182,10 @@ impl ConnectionHandler for Session {
         self.input.waiting.as_ref().map_or(0, |waiting| waiting.held())
     }
 
+    fn forwarded(&self) -> usize {
+        self.input.waiting.as_ref().map_or(0, |waiting| waiting.forwarded())
+    }
+
     fn abandon(&mut self) {
         self.input.waiting = None;
     }

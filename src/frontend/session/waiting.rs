@@ -86,6 +86,11 @@ impl WaitingBatch {
     /// Bytes of memory that the batch takes. Large values of this node count only when they are
     /// sent, because the store shares their memory.
     pub(super) fn held(&self) -> usize {
-        self.replies.own_bytes() + self.forwarding.held()
+        self.replies.own_bytes() + self.forwarded()
+    }
+
+    /// Bytes of the requests and copies for other nodes.
+    pub(super) fn forwarded(&self) -> usize {
+        self.forwarding.held()
     }
 }

@@ -88,6 +88,7 @@ fn state(phase: ConnectionPhase) -> &'static str {
     match phase {
         ConnectionPhase::Idle => "conn_read",
         ConnectionPhase::Head | ConnectionPhase::Body => "conn_nread",
+        ConnectionPhase::Forwarding => "conn_io_queue",
         ConnectionPhase::Sending => "conn_mwrite",
         ConnectionPhase::Closing => "conn_closing",
     }

@@ -1,4 +1,4 @@
-//! Large values of other nodes, and clients that ask for many of them.
+//! Large values of other nodes, and clients that read or write many of them.
 
 use crate::support::cluster::Cluster;
 use crate::support::connection::Connection;
@@ -13,6 +13,9 @@ const VALUES: usize = 8;
 /// Clients that ask for more than they ever read.
 const STALLED_READERS: usize = 25;
 const ACTIVE_READERS: usize = 25;
+
+/// Together they send three times as much as the memory for requests holds.
+const WRITERS: usize = 200;
 
 /// The most memory that a node may use: its store, the memory for requests and replies under way,
 /// and the rest, such as link buffers.
@@ -59,4 +62,24 @@ fn slow_readers_of_large_values_do_not_starve_other_clients() {
     });
     let peaks: Vec<u64> = cluster.iter().map(Node::peak_kb).collect();
     assert!(peaks.iter().all(|&peak| peak < RESIDENT_KB_MAX), "{peaks:?} kB are resident at -m 64");
+}
+
+#[test]
+#[ignore = "full suite"]
+fn too_many_writers_of_large_values_do_not_exhaust_the_memory() {
+    let cluster = Cluster::builder().nodes(5).threads(4).memory_mb(64).start();
+    let node = &cluster[0];
+    let value = "x".repeat(VALUE_BYTES);
+    let is_stored = |key: usize| {
+        let set = format!("set large{key} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
+        node.connect().request(&set).is_ok_and(|reply| reply.starts_with("STORED"))
+    };
+    let stored: usize = thread::scope(|scope| {
+        let write = |key| scope.spawn(move || (0..10).filter(|_| is_stored(key)).count());
+        let writers: Vec<_> = (0..WRITERS).map(write).collect();
+        writers.into_iter().map(|writer| writer.join().unwrap()).sum()
+    });
+    assert!(stored > 0, "all writes were refused");
+    let peak = node.peak_kb();
+    assert!(peak < RESIDENT_KB_MAX, "{peak} kB are resident at -m 64");
 }

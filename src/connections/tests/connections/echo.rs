@@ -9,6 +9,7 @@
 //! | `value` | a large value that is sent without a copy |
 //! | `hold` | nothing: the worker is held until the test opens the gate |
 //! | `later` | `later` once the test opens the gate; until then no input of the client is read |
+//! | `later N` | as for `later`, and N bytes count as forwarded meanwhile |
 //! | `stand` | nothing: the worker is held before it answers the next `body` |
 //! | `turns` | how many batches this server has handled |
 //! | `panic` | nothing: the handler panics |
@@ -28,6 +29,7 @@ pub(crate) struct Echo {
     gate: Arc<Gate>,
     hold_next_body: bool,
     is_waiting: bool,
+    pending_bytes: usize,
 }
 
 /// Holds a worker at a chosen point, and counts the batches handled so far.
@@ -96,6 +98,7 @@ impl Echo {
             gate: Arc::clone(gate),
             hold_next_body: false,
             is_waiting: false,
+            pending_bytes: 0,
         }
     }
 
@@ -118,6 +121,7 @@ impl Echo {
             "stand" => self.hold_next_body = true,
             "later" => {
                 self.is_waiting = true;
+                self.pending_bytes = argument.parse().unwrap_or(0);
                 return Some((0, Next::Wait));
             }
             "turns" => out.bytes().extend(format!("{}\n", self.gate.turns()).bytes()),
@@ -154,6 +158,14 @@ impl ConnectionHandler for Echo {
         }
         answer_sum(&body, out);
         Progress { used: 0, next: Next::Read }
+    }
+
+    fn held(&self) -> usize {
+        self.forwarded()
+    }
+
+    fn forwarded(&self) -> usize {
+        if self.is_waiting { self.pending_bytes } else { 0 }
     }
 
     fn has_pending_output(&mut self, waker: &Waker) -> bool {

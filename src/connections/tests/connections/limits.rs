@@ -251,6 +251,49 @@ fn memory_hog_is_disconnected_to_make_room() {
 }
 
 #[test]
+fn forwarded_requests_keep_their_memory_and_leave_room_for_small_ones() {
+    let budget = 1 << 20;
+    let server = TestServer::with(&ClientsConfig { buffers_bytes: budget, ..config() });
+    let mut pending = server.connect();
+    pending.send(format!("later {budget}\n"));
+    wait_until("the request is pending", || server.gate().is_held());
+    let half = "\u{1}".repeat(10_000);
+    let mut small = server.connect();
+    small.send(format!("wait 20000\n{half}"));
+    wait_until("half of the request is buffered", || server.stats().bytes_read > 10_000);
+    small.ask(&half, "got 20000 20000\n");
+    for too_much in [
+        format!("wait 60000\n{}", half.repeat(6)),
+        format!("body 20000\n{half}"),
+        format!("later {}\n", budget / 3),
+    ] {
+        server.connect().ask(&too_much, "SERVER_ERROR out of memory reading request\r\n");
+    }
+    server.gate().open();
+    pending.expect("later\n");
+}
+
+#[test]
+fn a_small_forwarded_request_does_not_protect_a_memory_hog() {
+    let server = TestServer::with(&ClientsConfig { buffers_bytes: 1 << 20, ..config() });
+    let mut hog = server.connect();
+    // The buffer that has grown for the long line is kept for the start of the next one.
+    hog.send(format!("later {}", "0".repeat(400_000)));
+    wait_until("the line is buffered", || server.stats().bytes_read == 400_006);
+    hog.send("1\necho");
+    wait_until("the request is pending", || server.gate().is_held());
+    let mut neighbours = Vec::new();
+    while server.stats().read_buf_oom == 0 {
+        let read = server.stats().bytes_read;
+        let mut neighbour = server.connect();
+        neighbour.send(format!("body 100000\n{}", "x".repeat(20_000)));
+        wait_until("the value has begun", || server.stats().bytes_read > read + 20_000);
+        neighbours.push(neighbour);
+    }
+    hog.expect("SERVER_ERROR out of memory reading request\r\n");
+}
+
+#[test]
 fn unread_large_values_count_against_the_buffer_limit() {
     // A Unix socket buffers little by itself.
     let folder = tempfile::tempdir().unwrap();
