@@ -70,12 +70,13 @@ fn too_many_writers_of_large_values_do_not_exhaust_the_memory() {
     let cluster = Cluster::builder().nodes(5).threads(4).memory_mb(64).start();
     let node = &cluster[0];
     let value = "x".repeat(VALUE_BYTES);
-    let is_stored = |key: usize| {
+    let try_store = |key: usize| {
         let set = format!("set large{key} 0 0 {VALUE_BYTES}\r\n{value}\r\n");
         node.connect().request(&set).is_ok_and(|reply| reply.starts_with("STORED"))
     };
     let stored: usize = thread::scope(|scope| {
-        let write = |key| scope.spawn(move || (0..10).filter(|_| is_stored(key)).count());
+        let write =
+            |key| scope.spawn(move || (0..10).map(|_| usize::from(try_store(key))).sum::<usize>());
         let writers: Vec<_> = (0..WRITERS).map(write).collect();
         writers.into_iter().map(|writer| writer.join().unwrap()).sum()
     });
