@@ -40,6 +40,9 @@ moved     What the nodes report having transferred, divided by the minimum for t
           bytes counts keys and values.
 memory    A node's peak during a change, compared with just before it. A joining node
           is compared with its usage once the cluster has settled.
+errors    Failed requests. Clients stay on a draining node until it closes their
+          connections, and a request that is sent at that moment gets no reply. The
+          tables show those too, but the goal allows one for each of these clients.
 """
 
 import itertools
@@ -280,12 +283,15 @@ def add_node(options, cluster, load):
 
 def drain_node(_options, cluster, load):
     node = cluster.nodes[-1]
+    # Clients are dealt out to the nodes in order, so the last one gets none of the remainder.
+    clients = Items.CLIENTS // len(cluster.nodes)
     started_at = time.monotonic()
     code = cluster.drain(node)
     load.move_to(cluster.addresses())
     return {
         "ready_s": time.monotonic() - started_at,
         "exit": code,
+        "closed_connections": {node.address: clients},
         "stats_age_s": cluster.monitors[node].stats_age_s(),
     }
 
@@ -373,7 +379,7 @@ def report_steps(options, report, case, steps):
                 during["reads"],
                 during["misses"],
                 during["stale"],
-                f"{during['errors']} ({during['disconnects']})",
+                errors_cell(during),
                 f"{ms(quiet['p99_s'])} / {ms(during['p99_s'])}",
                 format_value(ratio),
                 f"{ms(quiet['due_p99_s'])} / {ms(during['due_p99_s'])}",
@@ -386,6 +392,8 @@ def report_steps(options, report, case, steps):
             ]
         )
         observe_faults(report, case, during)
+        crossed_a_close = during["disconnects"] & Counter(record.get("closed_connections"))
+        report.observe(case, ERRORS, during["errors"] - crossed_a_close.total())
         # Use the stricter latency, because a request that could not be sent on time is late too.
         report.observe(case, LATENCY, due, "no replies arrived")
         observe_transfers(report, case, record, items, sent)
@@ -434,7 +442,7 @@ def divide(value, base):
 
 
 def observe_faults(report, case, during):
-    for goal, figure in ((MISSES, "misses"), (STALE, "stale"), (ERRORS, "errors")):
+    for goal, figure in ((MISSES, "misses"), (STALE, "stale")):
         if goal in GOALS[case]:
             report.observe(case, goal, during[figure])
 
@@ -488,9 +496,13 @@ def fault_cells(during):
         during["reads"],
         during["misses"],
         during["stale"],
-        f"{during['errors']} ({during['disconnects']})",
+        errors_cell(during),
         ms(during["max_s"]),
     ]
+
+
+def errors_cell(during):
+    return f"{during['errors']} ({during['disconnects'].total()})"
 
 
 def settled_after(record):
@@ -597,7 +609,7 @@ def counters(options, report):
                     during["increments"],
                     during["misses"],
                     during["duplicates"],
-                    f"{during['errors']} ({during['disconnects']})",
+                    errors_cell(during),
                     read["acknowledged"],
                     read["unknown"],
                     lost,

@@ -16,7 +16,6 @@ from contextlib import ExitStack, contextmanager
 from multiprocessing.managers import BaseManager
 
 from harness import Client, Load, ServerError
-from harness.load import DISCONNECTED
 
 REQUEST_TIMEOUT_S = 8
 KEY_BYTES = 12
@@ -102,7 +101,7 @@ class Workload:
             "max_s": max(took, default=None),
             "due_p99_s": percentile(due, 0.99),
             "errors": results.errors.total(),
-            "disconnects": results.errors[DISCONNECTED],
+            "disconnects": results.disconnects,
             "commonest_errors": dict(results.errors.most_common(10)),
             "examples": results.examples,
             **{name: results.counts[name] for name in counts},

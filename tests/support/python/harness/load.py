@@ -18,7 +18,6 @@ CONNECT_TIMEOUT_S = 1
 RECONNECT_INTERVAL_S = 0.01
 RETURN_HOME_INTERVAL_S = 0.5
 EXAMPLES_MAX = 5
-DISCONNECTED = "disconnected"
 
 
 class Load:
@@ -97,8 +96,12 @@ class Load:
             self._workload(client, results)
         except ServerError as error:
             results.errors[str(error)] += 1
-        except OSError as error:
-            results.errors["timed out" if isinstance(error, TimeoutError) else DISCONNECTED] += 1
+        except TimeoutError:
+            results.errors["timed out"] += 1
+            failover.disconnect()
+        except OSError:
+            results.errors["disconnected"] += 1
+            results.disconnects[client.address] += 1
             failover.disconnect()
         done_at = time.monotonic()
         results.latencies.append(Latency(done_at - sent_at, done_at))
@@ -116,6 +119,8 @@ class Results:
     latencies: list[Latency] = field(default_factory=list)
     # Failed requests, by their error.
     errors: Counter = field(default_factory=Counter)
+    # Those of them whose connection ended, by the node's address.
+    disconnects: Counter = field(default_factory=Counter)
     # Whatever the workload counts.
     counts: Counter = field(default_factory=Counter)
     examples: list[str] = field(default_factory=list)
@@ -128,6 +133,7 @@ class Results:
         self.requests += other.requests
         self.latencies += other.latencies
         self.errors += other.errors
+        self.disconnects += other.disconnects
         self.counts += other.counts
         self.examples = (self.examples + other.examples)[:EXAMPLES_MAX]
 
