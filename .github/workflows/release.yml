@@ -43,7 +43,7 @@ jobs:
       - name: Check that the release has been prepared
         run: |
           if grep -F "${GITHUB_REF_NAME#v} (unreleased)" CHANGELOG.md ||
-            grep "No release has been published" docs/install.md ||
+            grep "No release has been published" README.md docs/install.md ||
             ! grep -q '^repository = ' Cargo.toml; then
             echo "::error::Finish the first step under Releases in CONTRIBUTING.md."
             exit 1
