@@ -75,10 +75,12 @@ pub(crate) fn read(mut file: impl BufRead, limits: KeyFileLimits) -> Result<Keys
         // Windows editors start a file with a byte order mark.
         let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
         let dumped = dumped_key(text);
-        is_dump |= dumped.is_some();
+        // Some versions of memcached start a dump with `OK`, and so does ringcached.
+        let opens_dump = number == 1 && line == b"OK\r\n";
+        is_dump |= opens_dump || dumped.is_some();
         let key = match &dumped {
             Some(key) => key,
-            None if is_dump && text == b"END" => &[][..],
+            None if opens_dump || (is_dump && text == b"END") => &[][..],
             None if text.iter().all(|&byte| byte != b' ' && !byte.is_ascii_control()) => text,
             None => return Err(KeyFileError::NotAKey(number)),
         };
@@ -124,8 +126,13 @@ mod tests {
 
     #[test]
     fn keys_of_a_dump_are_decoded() {
-        let dump = b"key=user%3A1 exp=-1 la=5 cas=2\nkey=a%20b exp=9 la=5\nEND\r\n";
+        let dump = b"OK\r\nkey=user%3A1 exp=-1 la=5 cas=2\nkey=a%20b exp=9 la=5\nEND\r\n";
         assert_eq!(keys(dump), [&b"user:1"[..], b"a b"]);
+    }
+
+    #[test]
+    fn the_dump_of_an_empty_cache_has_no_keys() {
+        assert_eq!(refusal(&b"OK\r\nEND\r\n"[..]), "it contains no keys");
     }
 
     #[test]
