@@ -10,7 +10,7 @@ use ringcached_gossip::{GossipConfig, Seed};
 use ringcached_node::LocalReads;
 use ringcached_node::{
     ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, NodeStatus,
-    Running, RunningHandOver, ServerConfig, Serving, WriteAck,
+    Running, RunningHandOver, ServerConfig, Serving,
 };
 use ringcached_protocol::item::Key;
 use ringcached_ring::{COPIES_MAX, Node, NodeId};
@@ -201,7 +201,6 @@ impl LocalNodeBuilder {
             join,
             bootstrap: false,
             copies: self.copies,
-            write_ack: WriteAck::default(),
             grace: Duration::from_secs(30),
             gossip: GossipConfig::lan(),
         };

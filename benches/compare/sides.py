@@ -322,11 +322,11 @@ class SlottedSide(Side):
         return super()._send([for_all, "--ring=primary"], limits)
 
 
-def ringcached_cluster(testbed, flag):
-    cluster = start_cluster(testbed, flag)
+def ringcached_cluster(testbed, flags=()):
+    cluster = start_cluster(testbed, *flags)
     return Side(
         testbed,
-        flag,
+        Ringcached.name,
         servers_of(cluster),
         fill_options="--ring=primary",
         cluster=cluster,

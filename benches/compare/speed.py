@@ -50,31 +50,25 @@ TWO_CORES = Suite(
 )
 
 # With `--ring=primary`, each connection only requests the keys whose primary is its own node.
-ACK_ONE = Contender(
-    "`--write-ack one`", partial(ringcached_cluster, flag="--write-ack=one"), "--ring=primary"
-)
-ACK_ALL = Contender(
-    "ringcached", partial(ringcached_cluster, flag="--write-ack=all"), "--ring=primary"
-)
-ANY_NODE = Contender("ringcached", ACK_ALL.start, "--ring=any")
+PRIMARY = Contender("ringcached", ringcached_cluster, "--ring=primary")
+ANY_NODE = Contender("ringcached", ringcached_cluster, "--ring=any")
 # By default, replicas and mirrors would answer many of the reads that are meant to be forwarded.
-PRIMARY_READS = partial(ringcached_cluster, flag="--read-from=primary")
+PRIMARY_READS = partial(ringcached_cluster, flags=["--read-from=primary"])
 FORWARDED = Contender("forwarded", PRIMARY_READS, "--ring=other")
 LOCAL = Contender("local", PRIMARY_READS, "--ring=primary")
 REDIS = Contender("Redis", redis_cluster, "--ring=primary")
-# `WAIT 1 0` after each set gives the guarantee of `--write-ack all`, and counts towards its latency.
+# `WAIT 1 0` after each set gives ringcached's guarantee, and counts towards its latency.
 WAIT_EACH = Contender("Redis, `WAIT` per write", redis_cluster, "--ring=primary --wait each")
 WAIT_BATCH = Contender("Redis, `WAIT` per pipeline", redis_cluster, "--ring=primary --wait batch")
 PROXY = Contender("twemproxy", proxied_memcached)
 CLUSTERS = Suite(
     "Three nodes, 15 connections",
     [
-        Row("90% reads, pipelined", SMALL, [ACK_ONE, REDIS], PIPELINE),
-        Row("90% reads, pipelined", SMALL, [ACK_ALL, WAIT_EACH], PIPELINE),
-        Row("90% reads, pipelined", SMALL, [ACK_ALL, WAIT_BATCH], PIPELINE),
-        Row("`set`, pipelined", SMALL, [ACK_ALL, WAIT_EACH], f"{SET} {PIPELINE}"),
-        Row("`set`, pipelined", SMALL, [ACK_ALL, WAIT_BATCH], f"{SET} {PIPELINE}"),
-        Row("`set`", SMALL, [ACK_ALL, WAIT_EACH], SET),
+        Row("90% reads, pipelined", SMALL, [PRIMARY, WAIT_EACH], PIPELINE),
+        Row("90% reads, pipelined", SMALL, [PRIMARY, WAIT_BATCH], PIPELINE),
+        Row("`set`, pipelined", SMALL, [PRIMARY, WAIT_EACH], f"{SET} {PIPELINE}"),
+        Row("`set`, pipelined", SMALL, [PRIMARY, WAIT_BATCH], f"{SET} {PIPELINE}"),
+        Row("`set`", SMALL, [PRIMARY, WAIT_EACH], SET),
         Row("`get`", SMALL, [ANY_NODE, PROXY], GET),
         Row("`get`, pipelined", SMALL, [ANY_NODE, PROXY], f"{GET} {PIPELINE}"),
         Row("100 keys per read", SMALL, [ANY_NODE, PROXY], MULTIGET),

@@ -84,12 +84,7 @@ pub(crate) fn takeover(
         parts.config.read_from,
         config.detection_time,
     );
-    let read_leases = ReadLeases::new(
-        &parts.readers,
-        &parts.repairs,
-        parts.config.write_ack,
-        config.detection_time,
-    );
+    let read_leases = ReadLeases::new(&parts.readers, &parts.repairs, config.detection_time);
     let held_back = HeldBackSlots::new(
         router,
         &parts.authority,

@@ -45,7 +45,7 @@ pub use ringcached_control::{
 };
 pub use ringcached_frontend::{Binding, CREDENTIALS_BYTES_MAX, MEMORY_BYTES_MAX, VERSION};
 pub use ringcached_remotes::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemotesConfig};
-pub use ringcached_replication::{BULK_TURN_ROOM_BYTES, TransferLimit, Transfers, WriteAck};
+pub use ringcached_replication::{BULK_TURN_ROOM_BYTES, TransferLimit, Transfers};
 pub use ringcached_telemetry::{Log, LogFormat};
 
 /// What the simulation, the fuzzers and the benchmarks need to drive a node without sockets or threads.

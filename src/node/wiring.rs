@@ -12,7 +12,7 @@ use ringcached_cluster::epochs::EpochReport;
 use ringcached_connections::Budget;
 use ringcached_control::{ControlParts, Controller, ControllerConfig};
 use ringcached_frontend::{FrontEnd, Session, SessionSettings};
-use ringcached_replication::{ReplicationConfig, ReplicationParts, SharedView, Worker, WriteAck};
+use ringcached_replication::{ReplicationConfig, ReplicationParts, SharedView, Worker};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::{
@@ -28,8 +28,8 @@ pub(crate) const BUFFERS_BYTES_MIN: u64 = 64 << 20;
 
 /// What a node gets from the server around it. By default it has no sockets, and cannot be joined.
 pub struct NodeHost {
-    /// Set if other nodes can join this one.
-    pub(crate) write_ack: Option<WriteAck>,
+    /// Whether other nodes can join this one.
+    pub(crate) is_joinable: bool,
     /// The memory for requests and replies in progress.
     pub(crate) buffers: Arc<Budget>,
     pub(crate) connections: Option<ConnectionLines>,
@@ -44,15 +44,15 @@ pub struct NodeHost {
 impl NodeHost {
     /// For a node whose links are made by the caller.
     #[must_use]
-    pub fn in_cluster(write_ack: WriteAck) -> Self {
-        Self { write_ack: Some(write_ack), ..Self::default() }
+    pub fn in_cluster() -> Self {
+        Self { is_joinable: true, ..Self::default() }
     }
 }
 
 impl Default for NodeHost {
     fn default() -> Self {
         Self {
-            write_ack: None,
+            is_joinable: false,
             buffers: Budget::new(BUFFERS_BYTES_MIN as usize),
             connections: None,
             listener_rights: Vec::new(),
@@ -91,7 +91,7 @@ impl NodeParts {
         clock: Clock,
         host: &NodeHost,
     ) -> Self {
-        let config = replication_config(me, &settings, host.write_ack.unwrap_or_default());
+        let config = replication_config(me, &settings);
         let telemetry = TelemetryConfig {
             prefix_delimiter: settings.prefix_delimiter,
             counts_prefixes: settings.detail_enabled,
@@ -133,7 +133,7 @@ impl NodeParts {
             ),
             link_log: LinkLog::new(&replication.overviews, &refusals),
             shutdown: Arc::clone(&host.shutdown),
-            is_joinable: host.write_ack.is_some(),
+            is_joinable: host.is_joinable,
             replication: Arc::new(replication),
             control,
             settings,
@@ -184,11 +184,10 @@ impl fmt::Debug for NodeParts {
     }
 }
 
-fn replication_config(me: NodeId, settings: &Settings, write_ack: WriteAck) -> ReplicationConfig {
+fn replication_config(me: NodeId, settings: &Settings) -> ReplicationConfig {
     ReplicationConfig {
         me,
         threads: Threads::with_workers(settings.threads),
-        write_ack,
         read_from: settings.read_from,
         deadline_ms: settings.deadline_ms,
         move_limit: settings.move_limit,

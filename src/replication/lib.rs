@@ -35,7 +35,6 @@ pub use copies::batch::{BATCH_BYTES_HIGH, BULK_TURN_ROOM_BYTES, Confirmation, Se
 pub use copies::journal_queue::{JournalQueue, MissedWrites};
 pub use copies::readers::Readers;
 pub use copies::trust::Trust;
-pub use copies::write_ack::WriteAck;
 pub use flushes::{FlushOrder, Flushes, decode_floors, encode_floors_since};
 pub use hashed::{AlreadyHashed, ByKeyHash, HashMapByKey};
 pub use memory::MemoryLimit;

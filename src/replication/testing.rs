@@ -1,7 +1,6 @@
 //! Parts for tests, here and in the crates above. They run no background work, and the test sets
 //! their clock.
 
-use crate::copies::write_ack::WriteAck;
 use crate::peer_server::Inspector;
 use crate::repair::transfer_limit::TransferLimit;
 use crate::router::SharedView;
@@ -38,7 +37,6 @@ pub fn parts_with_clock(nodes: &[NodeId], clock: Clock) -> Arc<ReplicationParts>
     let config = ReplicationConfig {
         me: nodes[0],
         threads,
-        write_ack: WriteAck::All,
         read_from: ReadFrom::default(),
         deadline_ms: 5000,
         move_limit: TransferLimit::Auto,

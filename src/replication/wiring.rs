@@ -7,7 +7,6 @@ use crate::copies::Replicator;
 use crate::copies::journal_queue::JournalQueue;
 use crate::copies::readers::Readers;
 use crate::copies::trust::Trust;
-use crate::copies::write_ack::WriteAck;
 use crate::flushes::Flushes;
 use crate::memory::MemoryLimit;
 use crate::mirrors::Mirrors;
@@ -36,8 +35,6 @@ pub struct ReplicationConfig {
     pub me: NodeId,
     /// Its threads.
     pub threads: Threads,
-    /// Which owners a write waits for.
-    pub write_ack: WriteAck,
     /// Which copies answer reads.
     pub read_from: ReadFrom,
     /// Milliseconds for which a request may wait for other nodes.
@@ -96,7 +93,7 @@ impl ReplicationParts {
         telemetry: TelemetryParts,
         buffers: Arc<Budget>,
     ) -> Self {
-        let ReplicationConfig { me, threads, write_ack, .. } = config;
+        let ReplicationConfig { me, threads, .. } = config;
         let store = Arc::new(store);
         let clock = Arc::new(clock);
         let slots = store.replica().slots();
@@ -104,7 +101,7 @@ impl ReplicationParts {
         let journal = Arc::new(JournalQueue::new(slots));
         let readers = Arc::default();
         let holders = Arc::default();
-        let replicator = Replicator::new(me, write_ack, &repairs, &journal, &readers, &holders);
+        let replicator = Replicator::new(me, &repairs, &journal, &readers, &holders);
         let overviews = Arc::default();
         let peers = Arc::new(Peers::new(threads.count() - 1, &overviews, replicator.clone()));
         let batches = Arc::new(ActiveBatches::new(threads.count()));

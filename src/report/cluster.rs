@@ -25,8 +25,6 @@ pub struct ClusterReport {
     pub copies: u64,
     /// The cluster's settings. None if the node cannot be part of a cluster.
     pub settings: Option<SettingsReport>,
-    /// How many owners acknowledge a write: `one` or `all`.
-    pub write_ack: String,
     /// The ring. None as long as the node has none.
     pub ring: Option<RingReport>,
     /// All members, by name. A node that died is listed until it returns, is replaced or is dismissed.

@@ -12,8 +12,8 @@ use crate::script::{Damage, Step, TICK, apply_damage, steps};
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
 use ringcached_control::{ControlEffect, Controller};
 use ringcached_links::Link;
+use ringcached_node::Settings;
 use ringcached_node::testing::NodeHost;
-use ringcached_node::{Settings, WriteAck};
 use ringcached_replication::SlotTransfer;
 use ringcached_ring::{NodeId, Ring, RingError};
 use ringcached_wire::{self as wire, FRAME_BYTES_MAX, FRAME_PREFIX_BYTES, Frames, Hello, Message};
@@ -71,8 +71,7 @@ impl Peer {
     fn new(me: NodeId, other: NodeId) -> Self {
         let store = empty_store(me);
         store.replica().keep_tombstones();
-        let node =
-            SmallNode::new(me, Settings::default(), store, &NodeHost::in_cluster(WriteAck::All));
+        let node = SmallNode::new(me, Settings::default(), store, &NodeHost::in_cluster());
         node.add_remote();
         let parts = &node.parts.replication;
         Self {

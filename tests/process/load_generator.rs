@@ -204,7 +204,7 @@ fn ended(mut child: Child) -> (i32, String) {
 fn a_node_that_dies_ends_the_run_and_is_named() {
     for (signal, code, why) in [("KILL", 1, "after"), ("STOP", 4, "no answer within 1s")] {
         // The other nodes must not wait for the dead one before they answer.
-        let cluster = start_cluster(3, "--write-ack one");
+        let cluster = start_cluster(3, "--copies 1");
         // By then, each node has the leases of the others, without which it would not answer
         // either.
         figures(&cluster[0], "--ring --preload --keys 1000 --requests 1");

@@ -14,8 +14,8 @@ use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryS
 use ringcached_frontend::Session;
 use ringcached_gossip::GossipConfig;
 use ringcached_links::Link;
+use ringcached_node::Settings;
 use ringcached_node::testing::{NodeHost, NodeParts};
-use ringcached_node::{Settings, WriteAck};
 use ringcached_protocol::item::Version;
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
@@ -215,14 +215,8 @@ impl Node {
             .with_elapsed(move || now().since(START));
         let store = Store::new(&config, START);
         store.replica().keep_tombstones();
-        let wiring = NodeParts::new(
-            info.node,
-            settings,
-            store,
-            view,
-            clock,
-            &NodeHost::in_cluster(WriteAck::default()),
-        );
+        let wiring =
+            NodeParts::new(info.node, settings, store, view, clock, &NodeHost::in_cluster());
         let parts = Arc::clone(&wiring.replication);
         let gossip = GossipConfig::lan();
         let config = ControllerConfig {

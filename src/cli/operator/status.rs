@@ -80,11 +80,10 @@ pub(crate) fn verdict(health: Health) -> &'static str {
 pub(crate) fn summary(report: &ClusterReport) -> String {
     let members = report.members.iter().filter(|member| !member.has_left()).count();
     let members = numbers::counted(members.max(1), "member");
-    let ClusterReport { copies, write_ack, .. } = report;
     match &report.cluster {
         Some(name) => {
             let name = output::escape_invisible(name);
-            format!("cluster {name}  {members}  copies {copies}  write-ack {write_ack}")
+            format!("cluster {name}  {members}  copies {}", report.copies)
         }
         None => format!("{members}, clustering is off"),
     }
@@ -117,14 +116,13 @@ mod tests {
             problems: vec![problem],
             cluster: Some("demo".to_owned()),
             copies: 2,
-            write_ack: "all".to_owned(),
             ..ClusterReport::default()
         };
         let mut out = Vec::new();
         write_status(&mut out, &report, Format::Table).unwrap();
         let text = String::from_utf8(out).unwrap();
         let lines: Vec<&str> = text.lines().take(2).collect();
-        let verdict = "DEGRADED  cluster demo  1 member  copies 2  write-ack all";
+        let verdict = "DEGRADED  cluster demo  1 member  copies 2";
         assert_eq!(lines, [verdict, "  warning   b is down\\u{1b}[2J"]);
     }
 }

@@ -5,7 +5,7 @@ use crate::options::OptionSources;
 use clap::{ArgAction, Args, ValueEnum};
 use ringcached_gossip::Seed;
 use ringcached_node::{
-    Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit, WriteAck,
+    Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit,
 };
 use ringcached_terminal::units;
 use std::net::{IpAddr, SocketAddr};
@@ -278,10 +278,6 @@ pub(crate) struct ClusterArgs {
     /// Which nodes are listed for clients that discover them with `config get cluster`
     #[arg(long, value_name = "SCOPE", default_value = "cluster", help_heading = ADVANCED)]
     pub(super) discovery: DiscoveryScope,
-
-    /// How many copies a write waits for before it is acknowledged; should be the same on all nodes
-    #[arg(long, value_name = "HOW", default_value = "all", help_heading = ADVANCED)]
-    pub(super) write_ack: WriteAck,
 
     /// Which copy of an item answers reads; both return the last acknowledged write or a newer one
     #[arg(long, value_name = "COPY", default_value = "nearest", help_heading = ADVANCED)]

@@ -99,7 +99,6 @@ pub(super) fn config(
         join: told.join.clone(),
         bootstrap: told.bootstrap,
         copies,
-        write_ack: told.write_ack,
         grace: told.grace,
         gossip: match told.profile {
             ProfileName::Local => GossipConfig::local(),

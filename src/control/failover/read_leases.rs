@@ -9,7 +9,7 @@ use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Readers, Repairs, WriteAck};
+use ringcached_replication::{Readers, Repairs};
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,6 @@ const MIRROR_LEASES_PER_TERM: u32 = 12;
 pub(crate) struct ReadLeases {
     readers: Arc<Readers>,
     repairs: Arc<Repairs>,
-    write_ack: WriteAck,
     mirror_lease: Duration,
     granted: BTreeMap<NodeId, ReadGrant>,
 }
@@ -34,16 +33,10 @@ struct ReadGrant {
 }
 
 impl ReadLeases {
-    pub(crate) fn new(
-        readers: &Arc<Readers>,
-        repairs: &Arc<Repairs>,
-        write_ack: WriteAck,
-        term: Duration,
-    ) -> Self {
+    pub(crate) fn new(readers: &Arc<Readers>, repairs: &Arc<Repairs>, term: Duration) -> Self {
         Self {
             readers: Arc::clone(readers),
             repairs: Arc::clone(repairs),
-            write_ack,
             mirror_lease: term / MIRROR_LEASES_PER_TERM,
             granted: BTreeMap::new(),
         }
@@ -51,7 +44,7 @@ impl ReadLeases {
 
     /// Grants or renews a lease, unless the node's copies may lack writes. Returns whether it did.
     pub(crate) fn grant(&mut self, node: NodeId, until: Timestamp) -> bool {
-        if self.write_ack != WriteAck::All || self.repairs.stale.has_missed(node) {
+        if self.repairs.stale.has_missed(node) {
             return false;
         }
         let grant = self.granted.entry(node).or_insert_with(|| {

@@ -3,7 +3,6 @@
 use ringcached_credentials::{Keyring, TlsError};
 use ringcached_gossip::{GossipConfig, Seal, Seed};
 use ringcached_links::{NodeCertificate, PeerCertificates};
-use ringcached_replication::WriteAck;
 use ringcached_ring::{Layout, NodeId};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -43,8 +42,6 @@ pub struct ClusterConfig {
     pub bootstrap: bool,
     /// How many nodes keep each key.
     pub copies: u8,
-    /// How many owners must have a write before it is acknowledged.
-    pub write_ack: WriteAck,
     /// How long a node may be down before its slots get new owners.
     pub grace: Duration,
     /// The periods and limits of gossip.

@@ -588,7 +588,7 @@ fn node_host(
         peers.warn_of_expiry();
     }
     NodeHost {
-        write_ack: cluster.map(|cluster| cluster.write_ack),
+        is_joinable: cluster.is_some(),
         buffers: Arc::clone(&server.budget),
         connections: Some(ConnectionLines { server: server.clone(), tls, peers: certificates }),
         listener_rights: bound.rights.clone(),
@@ -691,7 +691,6 @@ mod tests {
             join: Vec::new(),
             bootstrap: false,
             copies: 2,
-            write_ack: crate::WriteAck::default(),
             grace: Duration::from_secs(30),
             gossip: GossipConfig::lan(),
         };

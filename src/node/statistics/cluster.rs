@@ -20,7 +20,6 @@ pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut Stats
     report.stat("cluster_name", &statistics.settings.cluster_name);
     report.stat("copies", view.settings().copies);
     report.yes_no("strict_quorum", view.settings().strict_quorum);
-    report.stat("write_ack", statistics.write_ack);
     report.stat("read_from", statistics.settings.read_from);
     report.stat("min_nodes_for_writes", statistics.settings.min_nodes_for_writes);
     report.yes_no("takes_writes", !statistics.authority.lacks_write_quorum());

@@ -108,7 +108,6 @@ impl Statistics {
             cluster: Some(self.settings.cluster_name.clone()),
             copies: settings.copies.into(),
             settings: Some(node_report::settings(settings)),
-            write_ack: self.write_ack.to_string(),
             ring: ring.map(|ring| RingReport { transfers, ..ring }),
             members,
             forecast: Forecast::of(&forecast),

@@ -32,7 +32,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, MemoryLimit, Mirrors, Namespaces, PendingRemovals,
-    Repairs, ReplicationParts, SharedView, WriteAck,
+    Repairs, ReplicationParts, SharedView,
 };
 use ringcached_report::LargeKey;
 use ringcached_ring::NodeId;
@@ -59,7 +59,6 @@ pub(crate) struct Statistics {
     log: Option<Arc<Log>>,
     requests: Arc<RequestStats>,
     is_joinable: bool,
-    write_ack: WriteAck,
     settings: Arc<Settings>,
     verbosity: Arc<Verbosity>,
     rates: Arc<RateLimits>,
@@ -106,8 +105,7 @@ impl Statistics {
             address: host.address.clone(),
             log: host.log.clone(),
             requests: Arc::clone(&parts.telemetry.stats),
-            is_joinable: host.write_ack.is_some(),
-            write_ack: parts.config.write_ack,
+            is_joinable: host.is_joinable,
             settings: Arc::clone(settings),
             verbosity: Arc::clone(verbosity),
             rates: Arc::clone(rates),

@@ -14,7 +14,6 @@ mod users;
 
 use crate::settings::Settings;
 use crate::wiring::{NodeHost, NodeParts};
-use ringcached_replication::WriteAck;
 use ringcached_replication::testing::{clock_at, store_and_view};
 use ringcached_ring::NodeId;
 use std::sync::Arc;
@@ -29,6 +28,6 @@ pub(crate) fn node_of(nodes: &[NodeId], clock_ms: &Arc<AtomicU64>) -> NodeParts 
         store,
         view,
         clock_at(clock_ms),
-        &NodeHost::in_cluster(WriteAck::All),
+        &NodeHost::in_cluster(),
     )
 }

@@ -8,13 +8,11 @@ pub(crate) mod readers;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trust;
-pub(crate) mod write_ack;
 
 use crate::copies::batch::{CopiedWrite, CopyBatch, CopyContent, CopyPayload, SentCopies};
 use crate::copies::chain::Chain;
 use crate::copies::journal_queue::JournalQueue;
 use crate::copies::readers::Readers;
-use crate::copies::write_ack::WriteAck;
 use crate::mirrors::holders::MirrorHolders;
 use crate::repair::Repairs;
 use ringcached_calls::{
@@ -32,7 +30,6 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct Replicator {
     me: NodeId,
-    write_ack: WriteAck,
     repairs: Arc<Repairs>,
     journal: Arc<JournalQueue>,
     readers: Arc<Readers>,
@@ -54,7 +51,6 @@ pub(crate) struct WrittenItem<'a> {
 impl Replicator {
     pub(crate) fn new(
         me: NodeId,
-        write_ack: WriteAck,
         repairs: &Arc<Repairs>,
         journal: &Arc<JournalQueue>,
         readers: &Arc<Readers>,
@@ -62,7 +58,6 @@ impl Replicator {
     ) -> Self {
         Self {
             me,
-            write_ack,
             repairs: Arc::clone(repairs),
             journal: Arc::clone(journal),
             readers: Arc::clone(readers),
@@ -81,7 +76,6 @@ impl Replicator {
         let WrittenItem { copies, is_withheld, .. } = *written;
         let hash = placed.hash();
         let needs_all = view.needs_all(placed);
-        let needs_owners = needs_all || self.write_ack == WriteAck::All;
         let (owners, write_only) = view.owners_for_write(placed);
         let others = write_only.iter().filter(|&owner| !owners.contains(owner));
         // While fallback nodes serve the key, an owner that is about to lose it may be catching up.
@@ -89,7 +83,7 @@ impl Replicator {
         let bypassed =
             on_ring.iter().filter(|&owner| !owners.contains(owner) && !write_only.contains(owner));
         let others = others.chain(bypassed).map(|owner| (owner, needs_all));
-        for (owner, is_required) in owners.iter().map(|owner| (owner, needs_owners)).chain(others) {
+        for (owner, is_required) in owners.iter().map(|owner| (owner, true)).chain(others) {
             let node = view.node(owner);
             if node == self.me {
                 continue;
@@ -151,10 +145,7 @@ impl Replicator {
     #[inline]
     pub(crate) fn journal(&self, batch: &mut CopyBatch, view: &ClusterView, hash: KeyHash) {
         if self.journal.slots().contains(view.slot(hash)) {
-            match self.write_ack {
-                WriteAck::One => self.journal.add(&[hash], None, None),
-                WriteAck::All => batch.add_to_journal(self.me, hash),
-            }
+            batch.add_to_journal(self.me, hash);
         }
     }
 

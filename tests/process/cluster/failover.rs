@@ -105,7 +105,7 @@ fn a_short_stall_marks_no_node_down() {
 
 #[test]
 fn each_increment_counts_once_through_a_failover() {
-    let mut cluster = Cluster::builder().nodes(3).profile("local").flags("--write-ack all").start();
+    let mut cluster = Cluster::builder().nodes(3).profile("local").start();
     for number in 0..20 {
         cluster[0].connect().ask(&format!("set n{number} 0 0 1\r\n0\r\n"), "STORED\r\n");
     }

@@ -28,8 +28,7 @@ fn is_healthy(node: &Node) -> bool {
 #[test]
 #[ignore = "full suite"]
 fn status_lists_the_details_of_every_node() {
-    let cluster =
-        Cluster::builder().nodes(3).copies(2).flags("--zone east --write-ack all").start();
+    let cluster = Cluster::builder().nodes(3).copies(2).flags("--zone east").start();
     for node in &cluster {
         // The last node to join is linked a moment after it is listed.
         wait_until("the cluster is healthy", || is_healthy(node));
@@ -40,7 +39,7 @@ fn status_lists_the_details_of_every_node() {
         assert_eq!(table.matches("* ").count(), 1, "{text}");
         let report = json("status", node);
         assert_eq!((&report["schema_version"], &report["copies"]), (&1.into(), &2.into()));
-        assert_eq!((&report["health"], &report["write_ack"]), (&"healthy".into(), &"all".into()));
+        assert_eq!(report["health"], "healthy");
         assert_eq!(report["ring"]["slots_with_too_few_copies"], 0);
         let listed = report["members"].as_array().unwrap();
         assert_eq!(listed.len(), 3);

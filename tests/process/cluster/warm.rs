@@ -48,12 +48,7 @@ fn assert_items_kept(nodes: &[Node]) {
 
 /// Deletes and writes made while a node was away are in effect on all nodes.
 fn change_while_away(flags: &str, wait: impl FnOnce(&[Node])) {
-    let mut cluster = Cluster::builder()
-        .nodes(3)
-        .profile("local")
-        .warm_file()
-        .flags(&format!("--write-ack all {flags}"))
-        .start();
+    let mut cluster = Cluster::builder().nodes(3).profile("local").warm_file().flags(flags).start();
     fill(&cluster[0]);
     let log = cluster.pop().stop_by("INT");
     assert!(log.contains(" written: "), "{log}");

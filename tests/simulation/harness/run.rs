@@ -10,7 +10,6 @@ use crate::harness::requests::Request;
 use crate::harness::workload::{Mix, Workload};
 use crate::harness::world::World;
 use ringcached_cluster::ReadFrom;
-use ringcached_node::WriteAck;
 use ringcached_store::StoreStats;
 use std::cmp::Ordering;
 
@@ -23,7 +22,6 @@ pub(crate) struct Plan {
     pub(crate) zones: usize,
     /// The workers over which each node spreads its clients. They share one link to each peer.
     pub(crate) workers: usize,
-    pub(crate) write_ack: WriteAck,
     pub(crate) read_from: ReadFrom,
     /// A node that sees fewer serving nodes takes no writes.
     pub(crate) min_nodes_for_writes: usize,
@@ -46,7 +44,6 @@ impl Plan {
         copies: 2,
         zones: 1,
         workers: 1,
-        write_ack: WriteAck::All,
         read_from: ReadFrom::Nearest,
         min_nodes_for_writes: 0,
         grace_ms: GRACE_MS,

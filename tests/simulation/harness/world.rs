@@ -18,7 +18,7 @@ use ringcached_frontend::{Remover, Session};
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
 use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
-use ringcached_node::{ClusterOptions, RemotesConfig, Settings, WriteAck};
+use ringcached_node::{ClusterOptions, RemotesConfig, Settings};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
@@ -62,7 +62,6 @@ pub(crate) struct World {
     layout: Layout,
     /// What is in the config files of all nodes.
     pub(super) options: ClusterOptions,
-    write_ack: WriteAck,
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
     grace_ms: u64,
@@ -284,7 +283,6 @@ impl World {
                 namespaces: options_for(plan),
             },
             layout,
-            write_ack: plan.write_ack,
             read_from: plan.read_from,
             min_nodes_for_writes: plan.min_nodes_for_writes,
             grace_ms: plan.grace_ms,
@@ -421,7 +419,7 @@ impl World {
             store,
             view,
             self.clock_of(number),
-            &NodeHost::in_cluster(self.write_ack),
+            &NodeHost::in_cluster(),
         );
         let parts = Arc::clone(&node.replication);
         parts.removals.restore(snapshot.removals(), layout.seed);

@@ -11,7 +11,6 @@ use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::scenarios::replica_reads::{owners, sum_counter};
 use ringcached_cluster::ReadFrom;
 use ringcached_gossip::GossipConfig;
-use ringcached_node::WriteAck;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
@@ -311,9 +310,7 @@ fn a_returning_primary_waits_for_the_mirrors_of_its_stand_in() {
 /// Two sides of a partition can give one version to different values.
 #[test]
 fn a_read_gets_the_value_if_its_mirror_has_another_one_under_that_version() {
-    let mut world = settled(1, &Plan { write_ack: WriteAck::One, ..PLAN });
-    let primary = owners(&world, "hot")[0];
-    let reader = (0..5).find(|node| !owners(&world, "hot").contains(node)).unwrap();
+    let (mut world, primary, reader) = with_reader_without_lease();
     ask(&mut world, &mut Client::new(primary), &format!("ms hot 60000\r\n{:60000}\r\n", ""));
     for _ in 0..10 {
         ask(&mut world, &mut Client::new(reader), READ);
@@ -420,12 +417,20 @@ fn a_key_stops_being_mirrored_while_it_is_written_often() {
     heat(&mut scene.world, "set hot 0 0 1\r\n1\r\n");
 }
 
-/// Replicas may lag behind acknowledged writes then, so no node gets a read lease.
+/// A cluster with the primary of the key `hot`, and a node whose mirror of it has to be revalidated
+/// for every read, because the primary doesn't count that node among the holders of a read lease.
+fn with_reader_without_lease() -> (World, usize, usize) {
+    let world = settled(1, &PLAN);
+    let owners = owners(&world, "hot");
+    let reader = (0..5).find(|node| !owners.contains(node)).unwrap();
+    let parts = |node: usize| &world.nodes[node].up.as_ref().unwrap().parts;
+    parts(owners[0]).readers.remove(parts(reader).me);
+    (world, owners[0], reader)
+}
+
 #[test]
-fn without_acknowledgements_a_value_is_revalidated_and_not_sent_again() {
-    let mut world = settled(1, &Plan { write_ack: WriteAck::One, ..PLAN });
-    let primary = owners(&world, "hot")[0];
-    let reader = (0..5).find(|node| !owners(&world, "hot").contains(node)).unwrap();
+fn without_a_lease_a_value_is_revalidated_and_not_sent_again() {
+    let (mut world, primary, reader) = with_reader_without_lease();
     // The client chooses one CAS token for both values.
     for letter in ["a", "b"] {
         let value = letter.repeat(60_000);
