@@ -36,6 +36,6 @@ pub use peers::{CallObserver, Peers};
 pub use replies::{Replies, Value};
 pub use reply_memory::{REPLY_BYTES_HIGH, ReplyMemory, room_on_link};
 pub use rpc::{Rpc, acknowledge, respond, send_message};
-pub use table::{Call, Holding, SentRequests};
+pub use table::{Call, Holding};
 pub use timers::{Timer, WorkerTimers};
 pub use wall_clocks::WallClocks;

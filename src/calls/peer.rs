@@ -3,12 +3,11 @@
 use crate::completion::{CallOutcome, HeldCall};
 use crate::latency::PeerLatency;
 use crate::table::{Call, CallTable, Holding};
-use bytes::Bytes;
 use ringcached_links::{CALL_MS, Link, SendRefused};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
-use ringcached_wire::{BULK_LANE, CallAddress};
+use ringcached_wire::BULK_LANE;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -54,10 +53,9 @@ struct LockedCalls<'a> {
 struct LinkCalls {
     link: Option<Arc<Link>>,
     calls: CallTable,
-    /// The time of the first call since the link was last idle, or of a later answer by way of a
-    /// replica, in Unix milliseconds.
+    /// The time of the first call since the link was last idle, in Unix milliseconds.
     wait_began_ms: u64,
-    /// The time of the last reply on the link itself, in Unix milliseconds.
+    /// The time of the last reply on the link, in Unix milliseconds.
     last_reply_ms: u64,
 }
 
@@ -248,45 +246,6 @@ impl Peer {
         }
     }
 
-    /// Ends a call whose replies have come by way of a replica, unless they are a repetition.
-    pub(crate) fn answered_by_replica(
-        &self,
-        address: CallAddress,
-        outcome: impl FnOnce() -> CallOutcome,
-        now: Timestamp,
-    ) {
-        let call = self.lock_for(address).and_then(|mut state| {
-            state.wait_began_ms = now.unix_ms();
-            state.calls.end(address.call)
-        });
-        if let Some(call) = call {
-            call.end(outcome());
-        }
-    }
-
-    pub(crate) fn kept_value(&self, address: CallAddress) -> Option<Bytes> {
-        self.lock_for(address)?
-            .calls
-            .get(address.call)?
-            .requests
-            .as_ref()?
-            .kept_value
-            .as_deref()
-            .cloned()
-    }
-
-    /// The calls of the link on which this one is in flight, if it still is.
-    fn lock_for(&self, address: CallAddress) -> Option<LockedCalls<'_>> {
-        let state = lock(self.links.get(usize::from(address.lane))?);
-        let requests = state.calls.get(address.call)?.requests.as_ref()?;
-        (requests.deadline_ms == address.deadline_ms).then_some(state)
-    }
-
-    /// The link that a call on this lane would take.
-    pub(crate) fn link(&self, lane: usize) -> Option<Arc<Link>> {
-        self.lock_lane(lane).link.clone()
-    }
-
     /// Installs a new link. Calls on the old one are lost.
     pub(crate) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
         let state = self.lock_link(link);
@@ -416,7 +375,7 @@ impl Peer {
     /// `includes_requests`, those that forward requests too.
     pub fn in_flight(&self, includes_requests: bool) -> Vec<(usize, u32)> {
         let is_match =
-            |call: &Call| !call.keys.is_empty() || includes_requests && call.requests.is_some();
+            |call: &Call| !call.keys.is_empty() || includes_requests && call.forwards_requests;
         let links = self.lanes().enumerate();
         let numbers = |(lane, state): (usize, LockedCalls<'_>)| {
             state.calls.numbers_matching(is_match).map(|number| (lane, number)).collect::<Vec<_>>()

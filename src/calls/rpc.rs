@@ -12,7 +12,7 @@ use crate::peer::{Peer, failed};
 use crate::peers::{PeerMap, Peers};
 use crate::replies::Replies;
 use crate::reply_memory::ReplyMemory;
-use crate::table::{Call, SentRequests};
+use crate::table::Call;
 use crate::timers::WorkerTimers;
 use bytes::Bytes;
 use ringcached_connections::Budget;
@@ -21,9 +21,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::Subscriber;
-use ringcached_wire::{
-    Ack, CallAddress, ChainedReply, Execute, Inspected, Message, ReadLease, SyncAnswer,
-};
+use ringcached_wire::{Ack, Execute, Inspected, Message, ReadLease, SyncAnswer};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -113,13 +111,7 @@ impl Rpc {
         large_values: &[Bytes],
     ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(1));
-        let keep =
-            |value| large_values.first().cloned().unwrap_or_else(|| Bytes::copy_from_slice(value));
-        let sent = SentRequests {
-            deadline_ms: requests.deadline_ms,
-            kept_value: requests.kept_value().map(keep).map(Box::new),
-        };
-        let call = Call { requests: Some(sent), ..Call::awaited_by(&completion, 0, now) };
+        let call = Call { forwards_requests: true, ..Call::awaited_by(&completion, 0, now) };
         self.begin(to, call, |call, link| {
             send_message(link, &Message::Execute(Execute { call, ..requests }), large_values)
         });
@@ -150,53 +142,10 @@ impl Rpc {
             Message::Inspected(Inspected { call, report }) => {
                 (call, CallOutcome::Inspected(report.into()))
             }
-            Message::ChainedReply(reply) => {
-                self.take_chained_reply(link, reply, now());
-                return true;
-            }
             _ => return false,
         };
         self.answered(link, call, outcome, now());
         true
-    }
-
-    /// Ends a call with the replies that its primary has handed to a replica. They show that the
-    /// primary can answer reads only if they have come on a `link` from the primary itself.
-    pub fn take_chained_reply(
-        &self,
-        link: &Link,
-        ChainedReply { to, executed }: ChainedReply<'_>,
-        now: Timestamp,
-    ) {
-        let outcome = || match &Message::decode(executed) {
-            Ok(Message::Executed(executed)) => {
-                CallOutcome::Replied(Box::new(Replies::received(executed, None)))
-            }
-            _ => CallOutcome::Lost,
-        };
-        let primary = NodeId(to.primary);
-        let is_from_primary = link.node() == primary;
-        self.with_peer(primary, |peer| {
-            peer.answered_by_replica(to, outcome, now);
-            if is_from_primary {
-                peer.record_progress(link, now);
-            }
-        });
-        if is_from_primary {
-            self.peers.close_breaker(primary);
-        }
-    }
-
-    /// The [value](Execute::kept_value) of one of this node's calls, unless that has ended.
-    pub fn kept_value(&self, call: CallAddress) -> Option<Bytes> {
-        self.with_peer(NodeId(call.primary), |peer| peer.kept_value(call))?
-    }
-
-    /// Sends a node a message without a reply. It is lost if there is no link, or no room on it.
-    pub fn tell(&self, node: NodeId, message: &Message<'_>) {
-        if let Some(link) = self.with_peer(node, |peer| peer.link(self.lane)).flatten() {
-            respond(&link, message);
-        }
     }
 
     /// Ends a call with the outcome that its reply gives.

@@ -2,7 +2,6 @@
 
 use crate::completion::{CallOutcome, Completion};
 use crate::copy_memory::CountedCopies;
-use bytes::Bytes;
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
@@ -25,8 +24,8 @@ pub struct Call {
     pub is_optional: bool,
     /// The mirrors that the call invalidates.
     pub holdings: Vec<Holding>,
-    /// Set if the call forwards requests.
-    pub requests: Option<SentRequests>,
+    /// Whether the call forwards requests.
+    pub forwards_requests: bool,
     /// The call ends at this time, answered or not.
     pub deadline: Timestamp,
 }
@@ -41,7 +40,7 @@ impl Call {
             counted: None,
             is_optional: false,
             holdings: Vec::new(),
-            requests: None,
+            forwards_requests: false,
             deadline: now.after_ms(CALL_MS),
         }
     }
@@ -56,13 +55,6 @@ impl Call {
         let (completion, number) = &self.waiter;
         completion.answer(*number, outcome);
     }
-}
-
-/// What a caller remembers of its requests, in case a replica answers them.
-#[derive(Debug)]
-pub struct SentRequests {
-    pub(crate) deadline_ms: u64,
-    pub(crate) kept_value: Option<Box<Bytes>>,
 }
 
 /// One mirror on another node. If that node fetches the item again, it is another one.
@@ -121,12 +113,6 @@ impl CallTable {
         Some(call)
     }
 
-    /// The call with this number, if it is still in flight.
-    pub(crate) fn get(&self, number: u32) -> Option<&Call> {
-        let CallEntry { uses, call } = self.entries.get(usize::from(number as u16))?;
-        if u32::from(*uses) == number >> 16 { call.as_ref() } else { None }
-    }
-
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Call> {
         self.entries.iter().flat_map(|entry| &entry.call)
     }
@@ -158,7 +144,8 @@ impl CallTable {
 
     /// Whether the call with this number is still in flight.
     pub(crate) fn is_in_flight(&self, number: u32) -> bool {
-        self.get(number).is_some()
+        let entry = self.entries.get(usize::from(number as u16));
+        entry.is_some_and(|entry| u32::from(entry.uses) == number >> 16 && entry.call.is_some())
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -1,14 +1,12 @@
 //! Calls on a link without a socket, with an observer that records what it is told.
 
-use crate::{
-    Call, CallObserver, CallOutcome, Completion, FailedCall, Holding, Peers, Rpc, SentRequests,
-};
+use crate::{Call, CallObserver, CallOutcome, Completion, FailedCall, Holding, Peers, Rpc};
 use ringcached_connections::Budget;
 use ringcached_links::{CALL_MS, Link};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
-use ringcached_wire::{Ack, CallAddress, ChainedReply, Message, PathProbe};
+use ringcached_wire::{Ack, Message, PathProbe};
 use std::mem;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
@@ -176,41 +174,5 @@ fn a_failure_is_not_settled_until_the_observer_knows_of_it() {
         fail(&scene, scene.send_copy().unwrap());
         assert_eq!(witness.was_settled.get(), Some(&false));
         assert!(peers.are_failures_settled());
-    }
-}
-
-#[test]
-fn a_chained_reply_does_not_end_another_call_with_the_same_number() {
-    let scene = Scene::new();
-    let requests = Some(SentRequests { deadline_ms: 9, kept_value: None });
-    let call =
-        scene.begin(Call { requests, ..Call::awaited_by(&scene.completion, 0, NOW) }).unwrap();
-    for (lane, deadline_ms, is_complete) in
-        [(0, 8, false), (1, 9, false), (99, 9, false), (0, 9, true)]
-    {
-        let to = CallAddress { primary: OTHER.0, lane, call, deadline_ms };
-        scene.rpc.take_chained_reply(&scene.link, ChainedReply { to, executed: b"" }, NOW);
-        assert_eq!(scene.completion.is_complete(), is_complete);
-    }
-}
-
-#[test]
-fn only_its_own_chained_reply_shows_that_a_primary_can_answer_reads() {
-    let scene = Scene::new();
-    let peers = scene.rpc.peers();
-    let requests = Some(SentRequests { deadline_ms: 9, kept_value: None });
-    let call =
-        scene.begin(Call { requests, ..Call::awaited_by(&scene.completion, 0, NOW) }).unwrap();
-    for ms in [0, 25, 50, 75] {
-        peers.count_timeout(OTHER, NOW.after_ms(ms));
-    }
-    let now = NOW.after_ms(100);
-    let to = CallAddress { primary: OTHER.0, lane: 0, call, deadline_ms: 9 };
-    let replica = Link::detached(NodeId(3), 1, 1 << 20, || {});
-    for (link, is_avoided) in [(&replica, true), (&*scene.link, false)] {
-        scene.rpc.take_chained_reply(link, ChainedReply { to, executed: b"" }, now);
-        assert!(scene.completion.is_complete());
-        assert_eq!(scene.rpc.is_silent_for(OTHER, 25, now), is_avoided);
-        assert_eq!(peers.breakers().is_open(OTHER), is_avoided);
     }
 }

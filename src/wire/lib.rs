@@ -34,10 +34,10 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, CallAddress, ChainedReply, ChainedWrite, Clocks, CompareDigests,
-    CompareItems, Execute, Executed, Flush, FlushProposal, HandOverRemovals, Inspect, Inspected,
-    Invalidate, LeaseRequest, Message, PathProbe, PhaseApplied, ReadLease, RecentReads,
-    ReplicaBody, ReplicaItem, Replicate, Role, SampledAccesses, SyncAnswer, SyncDone,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Execute, Executed, Flush,
+    FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest, Message,
+    PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
+    SampledAccesses, SyncAnswer, SyncDone,
 };
 pub use namespaces::NamespacesNotice;
 pub use outbox::{

@@ -4,7 +4,6 @@ use super::namespaces::NamespacesNotice;
 use super::outbox::{HandOverOutbox, OutboxReport, QueuedChange};
 use super::request::{ForwardedRequest, Reply};
 use bincode::{BorrowDecode, Encode};
-use ringcached_protocol::item::{Op, StoreMode};
 
 /// One message between nodes. The caller chooses the call number, and the reply repeats it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -68,10 +67,6 @@ pub enum Message<'a> {
     HandOverOutbox(HandOverOutbox),
     /// Refuses the [`Replicate`] with this call number for lack of room. The older items are gone all the same.
     NoRoom(u32),
-    /// A [`Replicate`] whose receiver passes the replies to its writes on.
-    ChainedWrite(ChainedWrite<'a>),
-    /// The replies to an [`Execute`] that the receiver has sent to another node.
-    ChainedReply(ChainedReply<'a>),
     /// Remove these keys in place of the sender.
     HandOverRemovals(HandOverRemovals<'a>),
     /// The last ring that the sender was on, as [`Ring::to_bytes`](ringcached_ring::Ring::to_bytes) writes
@@ -99,24 +94,6 @@ pub struct Execute<'a> {
     /// The requests. Those for one key follow each other.
     pub requests: Vec<ForwardedRequest<'a>>,
 }
-
-impl<'a> Execute<'a> {
-    /// The value that the sender keeps until the call ends, so that it need not be sent back in a copy.
-    /// After a retry, the copy may have the value of a later write.
-    #[inline]
-    #[must_use]
-    pub fn kept_value(&self) -> Option<&'a [u8]> {
-        let [ForwardedRequest { op: Op::Store(write), tag, .. }] = &self.requests[..] else {
-            return None;
-        };
-        let is_first = tag.is_some_and(|tag| tag.attempt.is_first());
-        (is_first && write.mode == StoreMode::Set && write.value.len() >= KEPT_VALUE_BYTES_MIN)
-            .then_some(write.value)
-    }
-}
-
-/// Keeping a value may take a copy, which pays once it would fill a packet.
-const KEPT_VALUE_BYTES_MIN: usize = 1200;
 
 /// The role in which a node executes a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -160,42 +137,6 @@ pub struct Replicate<'a> {
     pub items: Vec<ReplicaItem<'a>>,
     /// The [receipts](crate::EncodedReceipt) of the writes that have made them.
     pub receipts: &'a [u8],
-}
-
-/// The copies of forwarded writes that wait for nothing else. Once the receiver has accepted them, it
-/// answers their caller, as in chain replication. It still answers the sender too, but that can wait.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ChainedWrite<'a> {
-    /// The copies.
-    pub copies: Replicate<'a>,
-    /// The node that has forwarded the writes. It may be the receiver.
-    pub caller: u64,
-    /// The only item lacks its value, because the receiver has [kept](Execute::kept_value) it.
-    pub omits_value: bool,
-    /// What the caller is told.
-    pub reply: ChainedReply<'a>,
-}
-
-/// An [`Executed`] that reaches its caller by way of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ChainedReply<'a> {
-    /// The call that it answers.
-    pub to: CallAddress,
-    /// The [`Message::Executed`], as the body of a frame.
-    pub executed: &'a [u8],
-}
-
-/// Names an [`Execute`] outside of the link that has carried it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct CallAddress {
-    /// The node that was called.
-    pub primary: u64,
-    /// The lane of the link.
-    pub lane: u16,
-    /// The call number.
-    pub call: u32,
-    /// The call's deadline, which tells it from others with that number, also after a restart.
-    pub deadline_ms: u64,
 }
 
 /// A copy of an item on the sending node.

@@ -66,13 +66,12 @@ const REPLICATED_SET: Route = Route {
 const FORWARDED_SET: Route = Route {
     name: "forwarded_set",
     rank: None,
-    messages: 5,
+    messages: 4,
     counter: |sums| sums.requests_forwarded,
     ..REPLICATED_SET
 };
 
-const REPLICA_SET: Route =
-    Route { name: "replica_set", rank: Some(1), messages: 3, ..FORWARDED_SET };
+const REPLICA_SET: Route = Route { name: "replica_set", rank: Some(1), ..FORWARDED_SET };
 
 pub(crate) fn run() {
     let mut cluster = Cluster::form();

@@ -59,12 +59,6 @@ impl CopyBatch {
         &self.calls
     }
 
-    /// The replica that the writes wait for, if no other node has to hear of them.
-    pub(crate) fn sole_replica(&self) -> Option<NodeId> {
-        let [call] = &self.calls[..] else { return None };
-        (call.is_awaited && call.payload == CopyPayload::Items).then_some(call.to)
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }

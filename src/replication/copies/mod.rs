@@ -2,7 +2,6 @@
 //! does not reach.
 
 pub(crate) mod batch;
-pub(crate) mod chain;
 pub(crate) mod journal_queue;
 pub(crate) mod readers;
 #[cfg(test)]
@@ -10,7 +9,6 @@ mod tests;
 pub(crate) mod trust;
 
 use crate::copies::batch::{CopiedWrite, CopyBatch, CopyContent, CopyPayload, SentCopies};
-use crate::copies::chain::Chain;
 use crate::copies::journal_queue::JournalQueue;
 use crate::copies::readers::Readers;
 use crate::mirrors::holders::MirrorHolders;
@@ -164,12 +162,10 @@ impl Replicator {
         rpc: &Rpc,
         store: &Store,
         batch: &CopyBatch,
-        chain: Option<&Chain>,
         sequence: u64,
         now: Timestamp,
     ) -> SentCopies {
         let sent = SentCopies::new(batch, now);
-        let is_awaited = !sent.completion.is_complete();
         for (number, copies) in (0..).zip(batch.calls()) {
             let to = copies.receiver();
             let call = Call::awaited_by(&sent.completion, number, now);
@@ -182,7 +178,7 @@ impl Replicator {
                         ..call
                     };
                     rpc.begin(to, call, |call, link| {
-                        let (items, mut large_values) = copies.items(now);
+                        let (items, large_values) = copies.items(now);
                         let floor = store.flushes().flush_floor(now).0;
                         let current_until = batch
                             .current_until()
@@ -191,19 +187,7 @@ impl Replicator {
                         let receipts = copies.receipts();
                         let copies =
                             Replicate { call, floor, current_until, sequence, items, receipts };
-                        let message = match chain {
-                            Some(chain) => chain.message(copies),
-                            None => Message::Replicate(copies),
-                        };
-                        if chain.is_some_and(Chain::omits_value) {
-                            large_values.clear();
-                        }
-                        if is_awaited || !large_values.is_empty() {
-                            send_message(link, &message, &large_values)
-                        } else {
-                            // Copies that no client waits for can share a packet with later messages.
-                            link.send_deferred(|frame| message.encode(frame))
-                        }
+                        send_message(link, &Message::Replicate(copies), &large_values)
                     });
                 }
                 CopyPayload::Invalidations => invalidate(rpc, to, copies.holdings(), call),

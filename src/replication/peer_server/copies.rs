@@ -13,9 +13,7 @@ use ringcached_protocol::item::{
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX};
-use ringcached_wire::{
-    Ack, ChainedWrite, EncodedReceipt, Message, ReplicaBody, ReplicaItem, Replicate, SyncAnswer,
-};
+use ringcached_wire::{Ack, EncodedReceipt, Message, ReplicaItem, Replicate, SyncAnswer};
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -46,46 +44,6 @@ impl CopyReceiver {
     pub(super) fn store_copies(&self, link: &Link, message: &Replicate<'_>, now: Timestamp) {
         let (outcome, late) = self.store_all(link, message, now);
         respond(link, &outcome.answer(message.call, &late));
-    }
-
-    /// Stores the copies of forwarded writes, and answers the node that has forwarded them.
-    pub(super) fn store_and_reply(&self, link: &Link, write: &ChainedWrite<'_>, now: Timestamp) {
-        let (outcome, late) = if write.omits_value {
-            self.store_kept_value(link, write, now)
-        } else {
-            self.store_all(link, &write.copies, now)
-        };
-        let answer = outcome.answer(write.copies.call, &late);
-        if outcome >= CopyOutcome::NoRoom {
-            return respond(link, &answer);
-        }
-        let caller = NodeId(write.caller);
-        if caller == self.worker.router().me() {
-            self.worker.rpc().take_chained_reply(link, write.reply, now);
-        } else {
-            self.worker.rpc().tell(caller, &Message::ChainedReply(write.reply));
-        }
-        _ = link.send_deferred(|frame| answer.encode(frame));
-    }
-
-    /// Stores a copy of what this node has forwarded. If that call has ended, its value is gone, and the
-    /// copy fares like one that there is no room for.
-    fn store_kept_value(
-        &self,
-        link: &Link,
-        write: &ChainedWrite<'_>,
-        now: Timestamp,
-    ) -> (CopyOutcome, Vec<u8>) {
-        let value = self.worker.rpc().kept_value(write.reply.to);
-        let items = write.copies.items.iter().map(|item| match &value {
-            Some(value) => {
-                ReplicaItem { body: item.body.map(|body| ReplicaBody { value, ..body }), ..*item }
-            }
-            None => without_value(item),
-        });
-        let (outcome, late) =
-            self.store_all(link, &Replicate { items: items.collect(), ..write.copies }, now);
-        (if value.is_some() { outcome } else { outcome.max(CopyOutcome::NoRoom) }, late)
     }
 
     /// Returns the worst outcome, and the encoded hashes of the late copies.

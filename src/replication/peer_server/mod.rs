@@ -113,7 +113,6 @@ impl PeerServer {
         match message {
             Message::Execute(requests) => self.requests.execute(link, requests, now),
             Message::Replicate(copies) => self.copies.store_copies(link, copies, now),
-            Message::ChainedWrite(write) => self.copies.store_and_reply(link, write, now),
             &Message::Invalidate(Invalidate { call, hashes }) => {
                 for hash in decode_words(hashes, REPLICATE_ITEMS_MAX)? {
                     self.worker.mirrors().invalidate(KeyHash(hash));

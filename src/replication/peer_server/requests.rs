@@ -5,7 +5,7 @@ use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
 use crate::worker::replies::{PendingReplies, ReplyBuilder};
 use ringcached_calls::{Replies, Timer, respond, room_on_link};
-use ringcached_links::{CALL_MS, DEFERRAL, Link, PEER_IDLE_MS};
+use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
 use ringcached_sync::Locked;
@@ -89,7 +89,7 @@ impl RequestServer {
         let number = self.next_job;
         let waker = replies.copies().map(|_| self.waker(number));
         let Some(waker) = waker.filter(|waker| !replies.is_over(waker)) else {
-            return replies.send(link, message.call, self.worker.rpc().peers());
+            return replies.into_replies(self.worker.rpc().peers()).send(link, message.call);
         };
         self.next_job += 1;
         self.jobs_bytes += replies.value_bytes();
@@ -152,7 +152,7 @@ impl RequestServer {
                 }
             }
         }
-        replies.finish_call(link, message)
+        replies.finish()
     }
 
     /// Sends the replies whose copies were acknowledged, or are overdue.
@@ -168,7 +168,7 @@ impl RequestServer {
 
             self.jobs_bytes -= job.replies.value_bytes();
             self.record_wait(&job.replies, now);
-            job.replies.send(&job.link, job.call, self.worker.rpc().peers());
+            job.replies.into_replies(self.worker.rpc().peers()).send(&job.link, job.call);
         }
     }
 
@@ -176,8 +176,7 @@ impl RequestServer {
     /// its slow log would blame this one.
     fn record_wait(&self, replies: &PendingReplies, now: Timestamp) {
         let Some(sent) = replies.copies() else { return };
-        // No client has waited while the acknowledgement was deferred.
-        let waited = now.since(if replies.is_chained() { sent.at + DEFERRAL } else { sent.at });
+        let waited = now.since(sent.at);
         if self.stats.slow_log.is_slow(waited)
             && let Some(replica) = sent.slowest_receiver()
         {

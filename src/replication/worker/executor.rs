@@ -4,7 +4,6 @@
 use super::change::{Replaced, change_of};
 use crate::copies::WrittenItem;
 use crate::copies::batch::{CopiedWrite, CopyBatch, SentCopies};
-use crate::copies::chain::Chain;
 use crate::receipts::{CopiedReceipts, Decision};
 use crate::worker::Worker;
 use ringcached_calls::CallSet;
@@ -119,19 +118,14 @@ impl<'a> Executor<'a> {
     #[inline]
     #[must_use]
     pub fn finish(mut self) -> Option<SentCopies> {
-        self.send_copies(None)
-    }
-
-    /// See [`CopyBatch::sole_replica`].
-    pub(super) fn sole_replica(&self) -> Option<NodeId> {
-        self.copies.as_ref()?.sole_replica()
+        self.send_copies()
     }
 
     #[inline(never)]
-    pub(super) fn send_copies(&mut self, chain: Option<&Chain>) -> Option<SentCopies> {
+    fn send_copies(&mut self) -> Option<SentCopies> {
         let copies = self.copies.take().filter(|copies| !copies.is_empty())?;
         let Worker { replicator, rpc, store, batch, .. } = self.worker;
-        Some(replicator.send(rpc, store, &copies, chain, batch.sequence.get(), self.now()))
+        Some(replicator.send(rpc, store, &copies, batch.sequence.get(), self.now()))
     }
 
     /// Whether there is anything to send.
@@ -558,7 +552,7 @@ impl Drop for Executor<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.copies.is_some() {
-            self.send_copies(None);
+            self.send_copies();
         }
     }
 }

@@ -303,7 +303,7 @@ impl Worker {
         sequence: u64,
         now: Timestamp,
     ) -> SentCopies {
-        self.replicator.send(&self.rpc, &self.store, batch, None, sequence, now)
+        self.replicator.send(&self.rpc, &self.store, batch, sequence, now)
     }
 
     /// Which owners are meant to keep an item.

@@ -3,20 +3,18 @@
 
 use crate::authority::Primary;
 use crate::copies::batch::{Confirmation, SentCopies};
-use crate::copies::chain::Chain;
 use crate::receipts::Decision;
 use crate::worker::Worker;
 use crate::worker::executor::{ExecutedRequest, Executor};
 use ringcached_calls::{CallSet, Peers, Replies};
 use ringcached_cluster::PlacedKey;
-use ringcached_links::Link;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{
     Failure, ItemFacts, Op, Outcome, Request, Response, Ttl, Version, Wanted, WantedValue,
 };
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
-use ringcached_wire::{Execute, MirrorRequest, MirrorTerms, Reply, Role, WriteAttempt, WriteTag};
+use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role, WriteAttempt, WriteTag};
 use smallvec::SmallVec;
 use std::task::Waker;
 
@@ -124,21 +122,7 @@ impl<'a> ReplyBuilder<'a> {
             replies: self.replies,
             awaited: self.awaited,
             copies: self.executor.finish(),
-            chain: None,
         }
-    }
-
-    /// Finishes another node's call. If possible, the replies go along with the copies. Values do not,
-    /// because they would cross the network three times.
-    pub(crate) fn finish_call(mut self, link: &Link, call: &Execute<'_>) -> PendingReplies {
-        let chain = match self.executor.sole_replica() {
-            Some(replica) if self.replies.value_bytes() == 0 => {
-                Some(Chain::new(self.worker.router.me(), replica, link, call, &self.replies))
-            }
-            _ => None,
-        };
-        let copies = self.executor.send_copies(chain.as_ref());
-        PendingReplies { replies: self.replies, awaited: self.awaited, copies, chain }
     }
 
     /// Answers the usual read with the same lookup that finds out whether its value fits.
@@ -393,7 +377,6 @@ pub struct PendingReplies {
     replies: Replies,
     awaited: SmallVec<[AwaitedCopies; 1]>,
     copies: Option<SentCopies>,
-    chain: Option<Chain>,
 }
 
 impl PendingReplies {
@@ -410,22 +393,6 @@ impl PendingReplies {
     /// Whether all copies have been answered or given up on. If not, `waker` is woken then.
     pub fn is_over(&self, waker: &Waker) -> bool {
         self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
-    }
-
-    /// Whether the replica was asked to pass the replies on.
-    pub(crate) fn is_chained(&self) -> bool {
-        self.chain.is_some()
-    }
-
-    /// Answers the call of another node, once the wait is over.
-    pub(crate) fn send(mut self, link: &Link, call: u32, peers: &Peers) {
-        match self.chain.take() {
-            Some(chain) if self.copies().is_some_and(|sent| sent.completion.succeeded(0)) => {
-                chain.confirm(link);
-            }
-            Some(chain) => chain.correct(link, &self.into_replies(peers)),
-            None => self.into_replies(peers).send(link, call),
-        }
     }
 
     /// The final replies. A write is only done once all live owners have acknowledged it.

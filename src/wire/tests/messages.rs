@@ -1,14 +1,14 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, CallAddress, ChainedReply, ChainedWrite, Clocks, CompareDigests,
-    CompareItems, DecodeError, EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush,
-    FlushProposal, ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected,
-    Invalidate, KeepJournal, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest,
-    MirrorTerms, NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState,
-    PathProbe, PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads,
-    ReplicaBody, ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone,
-    TargetProgress, WriteAttempt, WriteId, WriteTag, append_frame,
+    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
+    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
+    ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected, Invalidate,
+    KeepJournal, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms,
+    NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
+    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
+    WriteAttempt, WriteId, WriteTag, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -184,8 +184,8 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
             Message::ApplyPhase(ApplyPhase { call: None, rings: b"" }),
             r"\x03\x00\x00\x00\x08\x00\x00",
         ),
-        (Message::FormerRing(b"ring"), r"\x06\x00\x00\x00 \x04ring"),
-        (Message::RingsWanted, r"\x01\x00\x00\x00!"),
+        (Message::FormerRing(b"ring"), r"\x06\x00\x00\x00\x1e\x04ring"),
+        (Message::RingsWanted, r"\x01\x00\x00\x00\x1f"),
     ]
 }
 
@@ -194,7 +194,6 @@ pub(crate) fn all_golden() -> impl Iterator<Item = (Message<'static>, &'static s
         .into_iter()
         .chain(golden_sync_and_reports())
         .chain(golden_mirrors())
-        .chain(golden_chain())
         .chain(golden_forecast())
         .chain(golden_outbox())
         .chain(golden_retries())
@@ -220,29 +219,8 @@ fn golden_retries() -> Vec<(Message<'static>, &'static str)> {
         (executed(vec![Reply::Unconfirmed]), r"\x05\x00\x00\x00\x01\x07\x01\x05\x00"),
         (
             Message::HandOverRemovals(HandOverRemovals { call: 7, removals: b"list" }),
-            r"\x07\x00\x00\x00\x1f\x07\x04list",
+            r"\x07\x00\x00\x00\x1d\x07\x04list",
         ),
-    ]
-}
-
-/// The messages by which a replica answers a forwarded write.
-fn golden_chain() -> Vec<(Message<'static>, &'static str)> {
-    let to = CallAddress { primary: 1, lane: 2, call: 3, deadline_ms: 4 };
-    let reply = ChainedReply { to, executed: b"ok" };
-    let copies = Replicate {
-        call: 5,
-        floor: 6,
-        current_until: 7,
-        sequence: 8,
-        items: Vec::new(),
-        receipts: b"",
-    };
-    vec![
-        (
-            Message::ChainedWrite(ChainedWrite { copies, caller: 9, omits_value: true, reply }),
-            r"\x10\x00\x00\x00\x1d\x05\x06\x07\x08\x00\x00\t\x01\x01\x02\x03\x04\x02ok",
-        ),
-        (Message::ChainedReply(reply), r"\x08\x00\x00\x00\x1e\x01\x02\x03\x04\x02ok"),
     ]
 }
 

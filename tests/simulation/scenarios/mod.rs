@@ -3,13 +3,13 @@
 mod accepted_writes;
 mod background;
 pub(crate) mod catch_up;
-mod chained_writes;
 pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
 pub(crate) mod deadline;
 mod failover;
 mod faults_in_partition;
 mod former_slots;
+mod forwarded_writes;
 mod full_restart;
 pub(crate) mod get_and_touch;
 pub(crate) mod graceful_stop;

@@ -1,8 +1,8 @@
-//! Forwarded writes that the replica answers.
+//! Writes that reach a node other than their key's primary.
 
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
-use crate::harness::world::{Delivery, World};
+use crate::harness::world::World;
 use crate::scenarios::replica_reads::owners;
 
 const WRITE: &str = "set k 0 0 1\r\nv\r\n";
@@ -26,14 +26,14 @@ fn write_ms(world: &mut World, node: usize) -> u64 {
 }
 
 #[test]
-fn a_write_takes_two_hops_through_an_owner_and_three_through_any_other_node() {
+fn a_write_takes_two_hops_through_its_primary_and_four_through_any_other_node() {
     let (mut world, nodes) = cluster();
     world.set_latency(20);
-    assert_eq!(nodes.map(|node| write_ms(&mut world, node) / 20), [2, 2, 3]);
+    assert_eq!(nodes.map(|node| write_ms(&mut world, node) / 20), [2, 4, 4]);
 }
 
 #[test]
-fn the_primary_answers_if_the_replica_cannot_reach_the_caller() {
+fn a_write_needs_no_link_between_its_replica_and_its_caller() {
     let (mut world, [_, replica, other]) = cluster();
     world.stall_link(replica, other);
     assert!(write_ms(&mut world, other) < 200);
@@ -50,24 +50,4 @@ fn a_write_is_not_answered_before_the_replica_has_it() {
     world.resume_link(primary, replica);
     advance(&mut world, 10);
     assert_eq!(client.poll(&world), Some(BatchResult::Answer(STORED.into())));
-}
-
-#[test]
-fn a_long_value_is_not_sent_back_to_the_replica_that_it_came_from() {
-    let (mut world, [primary, replica, _]) = cluster();
-    let value = "x".repeat(50_000);
-    world.stall_link(primary, replica);
-    let mut client = Client::new(replica);
-    client.begin(&mut world, &format!("set k 0 0 50000\r\n{value}\r\n"));
-    advance(&mut world, 20);
-    let lengths = world.held.iter().map(|held| match held {
-        Delivery::Frames { bytes, .. } => bytes.len(),
-        _ => 0,
-    });
-    assert!((1..5000).contains(&lengths.sum::<usize>()));
-    world.resume_link(primary, replica);
-    advance(&mut world, 10);
-    assert_eq!(client.poll(&world), Some(BatchResult::Answer(STORED.into())));
-    let from_replica = client.begin(&mut world, "mg k v\r\n");
-    assert!(from_replica == Some(BatchResult::Answer(format!("VA 50000\r\n{value}\r\n"))));
 }
