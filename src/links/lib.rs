@@ -18,7 +18,6 @@
 mod burst;
 mod certificate;
 mod datagrams;
-mod deferred;
 mod fanout;
 mod handshake;
 mod link;
@@ -32,7 +31,6 @@ mod transport;
 mod trust;
 
 pub use certificate::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
-pub use deferred::DEFERRAL;
 pub use link::{Link, SendRefused};
 pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;
@@ -41,7 +39,6 @@ pub use run::LINK_PIECE_BYTES;
 pub use transport::{PEER_IDLE_MS, WIDE_WINDOW_BYTES};
 
 use certificate::Proof;
-use deferred::DeferredLinks;
 use purpose::LinkPurpose;
 use registry::{DialledBy, PeerRegistry, Target, Wakeup};
 use ringcached_ring::NodeId;
@@ -396,14 +393,7 @@ impl Lane {
             let endpoint = transport::endpoint(&config, socket)?;
             shared.endpoint.get_or_init(|| endpoint).clone()
         };
-        let deferred = Arc::new(DeferredLinks::default());
-        let running = Rc::new(RunningLane {
-            shared,
-            endpoint: endpoint.clone(),
-            handler,
-            deferred: Arc::clone(&deferred),
-        });
-        let flushes = spawn_local(async move { deferred.run().await });
+        let running = Rc::new(RunningLane { shared, endpoint: endpoint.clone(), handler });
         let mut accept = spawn_local(run::accept(Rc::clone(&running)));
         loop {
             tokio::select! {
@@ -414,7 +404,6 @@ impl Lane {
                 _ = &mut accept => break,
             }
         }
-        flushes.abort();
         running.shared.close();
         let time_limit = Duration::from_millis(PEER_CLOSE_MS);
         let _ = timeout(time_limit, endpoint.wait_idle()).await;
@@ -427,7 +416,6 @@ struct RunningLane {
     shared: Arc<LaneShared>,
     endpoint: quinn::Endpoint,
     handler: Rc<dyn PeerHandler>,
-    deferred: Arc<DeferredLinks>,
 }
 
 impl fmt::Debug for Lane {

@@ -22,9 +22,6 @@ use tokio::sync::Notify;
 /// Maximum bytes of a link's send buffer that are kept between two bursts.
 const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
 
-/// Maximum bytes that a link holds back until it sends something else, or is flushed.
-const OUTBOX_LATER_BYTES_MAX: usize = 32 << 10;
-
 /// Piggybacked frames leave by themselves once they fill a few packets, which then wake the peer once.
 const PIGGYBACKED_BYTES_HIGH: usize = 8000;
 
@@ -42,7 +39,6 @@ pub struct Link {
     frame_bytes_max: usize,
     outbox: Mutex<Outbox>,
     on_ready: Box<dyn Fn() + Send + Sync>,
-    on_deferred: Box<dyn Fn() + Send + Sync>,
     large_ready: Notify,
     connection: Option<quinn::Connection>,
     ended: OnceLock<Box<str>>,
@@ -51,14 +47,10 @@ pub struct Link {
 #[derive(Default)]
 struct Outbox {
     bytes: Vec<u8>,
-    /// Those of the bytes that are not worth a packet of their own.
-    piggybacked: usize,
     /// Bytes that were taken from the outbox and are being sent.
     sending: usize,
     /// Whether the sending task has been notified of the waiting bytes.
     announced: bool,
-    /// Whether a flush has been asked for.
-    awaits_flush: bool,
     /// The pieces of the frames with large values.
     large: Vec<Bytes>,
     /// The bytes of those frames, until they have been sent.
@@ -89,8 +81,6 @@ pub(crate) struct LinkParts {
     pub(crate) outbox_bytes_max: usize,
     pub(crate) frame_bytes_max: usize,
     pub(crate) on_ready: Box<dyn Fn() + Send + Sync>,
-    /// Has the link flushed soon.
-    pub(crate) on_deferred: Box<dyn Fn() + Send + Sync>,
     pub(crate) connection: Option<quinn::Connection>,
 }
 
@@ -108,7 +98,6 @@ impl Link {
             frame_bytes_max: parts.frame_bytes_max,
             outbox: Mutex::default(),
             on_ready: parts.on_ready,
-            on_deferred: parts.on_deferred,
             large_ready: Notify::new(),
             connection: parts.connection,
             ended: OnceLock::new(),
@@ -135,7 +124,6 @@ impl Link {
             outbox_bytes_max,
             frame_bytes_max: outbox_bytes_max,
             on_ready: Box::new(on_ready),
-            on_deferred: Box::new(|| {}),
             connection: None,
         })
     }
@@ -218,34 +206,14 @@ impl Link {
         Ok(())
     }
 
-    /// Appends frames that are not urgent. They are sent with the next urgent frame or after a few
-    /// milliseconds, so that one wake-up and one packet serve many frames.
-    ///
-    /// # Errors
-    /// As [`Link::send`].
-    pub fn send_deferred(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
-        let mut outbox = self.outbox.locked();
-        if self.append(&mut outbox, write)? >= OUTBOX_LATER_BYTES_MAX {
-            self.announce(outbox);
-        } else if !outbox.announced && !mem::replace(&mut outbox.awaits_flush, true) {
-            drop(outbox);
-            (self.on_deferred)();
-        }
-        Ok(())
-    }
-
-    /// Appends frames that can wait for a packet that is sent anyway, or until they fill several. Unlike
-    /// deferred frames, they wait however long that takes.
+    /// Appends frames that can wait for a packet that is sent anyway, or until they fill several, however
+    /// long that takes.
     ///
     /// # Errors
     /// As [`Link::send`].
     pub fn piggyback(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendRefused> {
         let mut outbox = self.outbox.locked();
-        let before = outbox.bytes.len();
-        let waiting = self.append(&mut outbox, write)?;
-        if waiting < PIGGYBACKED_BYTES_HIGH {
-            outbox.piggybacked += waiting - before;
-        } else {
+        if self.append(&mut outbox, write)? >= PIGGYBACKED_BYTES_HIGH {
             self.announce(outbox);
         }
         Ok(())
@@ -278,17 +246,8 @@ impl Link {
         Ok(())
     }
 
-    /// Sends the frames that wait in the outbox, unless all of them are piggybacked.
-    pub(crate) fn flush(&self) {
-        let mut outbox = self.outbox.locked();
-        outbox.awaits_flush = false;
-        self.announce(outbox);
-    }
-
     fn announce(&self, mut outbox: MutexGuard<'_, Outbox>) {
-        if outbox.bytes.len() > outbox.piggybacked
-            && !std::mem::replace(&mut outbox.announced, true)
-        {
+        if !outbox.bytes.is_empty() && !mem::replace(&mut outbox.announced, true) {
             drop(outbox);
             (self.on_ready)();
         }
@@ -335,7 +294,6 @@ impl Link {
     pub fn take_outgoing(&self) -> Vec<u8> {
         let mut outbox = self.outbox.locked();
         outbox.announced = false;
-        outbox.piggybacked = 0;
         mem::take(&mut outbox.bytes)
     }
 
@@ -394,7 +352,6 @@ impl Link {
         mem::swap(&mut outbox.bytes, sent);
         outbox.sending = sent.len();
         outbox.announced = false;
-        outbox.piggybacked = 0;
     }
 }
 
@@ -444,33 +401,12 @@ mod tests {
     }
 
     #[test]
-    fn deferred_frames_are_sent_with_the_next_urgent_one() {
-        let (link, wakes) = link(1 << 20);
-        let woken = || wakes.load(Ordering::Relaxed);
-        link.send_deferred(frame(6)).unwrap();
-        assert_eq!((woken(), link.bytes_waiting()), (0, 10));
-        link.send(frame(6)).unwrap();
-        assert_eq!((woken(), link.take_outgoing().len()), (1, 20));
-        link.flush();
-        link.send_deferred(frame(6)).unwrap();
-        assert_eq!(woken(), 1);
-        link.flush();
-        link.flush();
-        assert_eq!((woken(), link.take_outgoing().len()), (2, 10));
-        // Many bytes are sent without waiting.
-        link.send_deferred(frame(OUTBOX_LATER_BYTES_MAX)).unwrap();
-        assert_eq!(woken(), 3);
-    }
-
-    #[test]
     fn piggybacked_frames_leave_with_any_other_or_once_they_fill_several_packets() {
         let (link, wakes) = link(1 << 20);
         let woken = || wakes.load(Ordering::Relaxed);
         link.piggyback(frame(96)).unwrap();
-        link.flush();
         assert_eq!(woken(), 0);
-        link.send_deferred(frame(6)).unwrap();
-        link.flush();
+        link.send(frame(6)).unwrap();
         assert_eq!((woken(), link.take_outgoing().len()), (1, 110));
 
         for _ in 0..PIGGYBACKED_BYTES_HIGH / 100 {

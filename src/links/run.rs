@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinSet, spawn_local, yield_now};
@@ -179,7 +179,7 @@ pub(crate) async fn connect(
 async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), LinkRefusal> {
     let shared = &running.shared;
     let ready = Arc::new(Notify::new());
-    let link = Arc::new_cyclic(|this| link(&running, &greeted, &ready, Weak::clone(this)));
+    let link = Arc::new(link(&running, &greeted, &ready));
     let id = trust::link_id(&greeted.connection);
     let (finished_sender, finished) = watch::channel(());
     let replaced =
@@ -229,14 +229,8 @@ impl Drop for LinkGuard<'_> {
     }
 }
 
-fn link(
-    running: &RunningLane,
-    greeted: &GreetedPeer,
-    ready: &Arc<Notify>,
-    this: Weak<Link>,
-) -> Link {
+fn link(running: &RunningLane, greeted: &GreetedPeer, ready: &Arc<Notify>) -> Link {
     let shared = &running.shared;
-    let deferred = Arc::clone(&running.deferred);
     let ready = Arc::clone(ready);
     Link::new(LinkParts {
         node: greeted.theirs.node,
@@ -249,7 +243,6 @@ fn link(
         outbox_bytes_max: shared.config.outbox_bytes_max,
         frame_bytes_max: shared.config.frame_bytes_max,
         on_ready: Box::new(move || ready.notify_one()),
-        on_deferred: Box::new(move || deferred.add(Weak::clone(&this))),
         connection: Some(greeted.connection.clone()),
     })
 }

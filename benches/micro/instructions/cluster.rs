@@ -168,7 +168,7 @@ impl Stream {
         self.frames.push(&bytes);
         // A real link gets its buffer back too. Otherwise every message would allocate a new one.
         bytes.clear();
-        self.sending_end.send_deferred(|outbox| *outbox = bytes).unwrap();
+        self.sending_end.piggyback(|outbox| *outbox = bytes).unwrap();
 
         let now = node.parts.clock.now();
         let mut messages = 0;

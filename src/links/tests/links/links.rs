@@ -224,13 +224,3 @@ fn ten_nodes_form_a_full_mesh() {
         assert_eq!(ours.log().len(), 9);
     }
 }
-
-#[test]
-fn deferred_frames_leave_by_themselves() {
-    let (one, two) = pair();
-    let link = one.link(&two);
-    for count in 1..4 {
-        link.send_deferred(|outbox| append_frame(outbox, |frame| frame.push(0))).unwrap();
-        two.events.wait_until("the frame is missing", |seen| seen.frames.len() == count);
-    }
-}
