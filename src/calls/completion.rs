@@ -21,7 +21,7 @@ pub enum CallOutcome {
     ReadLeaseGranted,
     /// The other node refused the message, for example because it considers this node down.
     Refused,
-    /// The other node had no room for some copies, and has dropped what they replace.
+    /// The other node had no room for some of what the message carried.
     NoRoom,
     /// The call was never sent, so it had no effect.
     Unsent,
@@ -29,8 +29,6 @@ pub enum CallOutcome {
     Lost,
     /// The other node is down.
     PeerDown,
-    /// An invalidation did not arrive, and is no longer needed: the lease for its mirrors is over.
-    LeaseOver,
 }
 
 impl CallOutcome {
@@ -45,98 +43,43 @@ impl CallOutcome {
     }
 }
 
-/// Some calls of one batch. The capacity fits all owners of a key, both before and after a ring
-/// change. A set that outgrows it, for a key with many mirrors, stands for all awaited calls.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CallSet {
-    numbers: [u16; Self::MOST],
-    len: u8,
-    has_overflowed: bool,
-}
-
-impl CallSet {
-    const MOST: usize = 2 * ringcached_ring::COPIES_MAX as usize;
-
-    /// Adds the call with this number in its [`Completion`], unless the set has it.
-    #[inline]
-    pub fn push(&mut self, call: u16) {
-        if self.iter().any(|other| other == call) {
-            return;
-        }
-        if let Some(place) = self.numbers.get_mut(usize::from(self.len)) {
-            *place = call;
-            self.len += 1;
-        } else {
-            self.has_overflowed = true;
-        }
-    }
-
-    /// The numbers of the calls, without those that did not fit.
-    #[inline]
-    pub fn iter(&self) -> impl Iterator<Item = u16> {
-        self.numbers.into_iter().take(self.len.into())
-    }
-
-    /// Whether there is no call to wait for.
-    #[inline]
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-}
-
-/// The outcomes of the calls of one batch. It wakes the waiting task as soon as all awaited calls
-/// have ended.
+/// The outcomes of the calls of one batch, or of anything else that a task waits for. It wakes that
+/// task as soon as all have ended.
 #[derive(Debug)]
-pub struct Completion {
-    state: Mutex<CompletionState>,
+pub struct Completion<T = CallOutcome> {
+    state: Mutex<CompletionState<T>>,
 }
 
 #[derive(Debug)]
-struct CompletionState {
-    call_states: SmallVec<[CallState; 2]>,
+struct CompletionState<T> {
+    call_states: SmallVec<[CallState<T>; 2]>,
     waker: Option<Waker>,
     last_ended: Option<u16>,
 }
 
 #[derive(Debug)]
-enum CallState {
-    /// No task waits for the outcome.
-    Ignored,
+enum CallState<T> {
     Open,
-    Answered(CallOutcome),
+    Answered(T),
     Taken,
 }
 
-impl CallState {
-    /// Whether the call has done what is needed. Nothing is needed of a node that is down.
-    fn is_met(&self) -> bool {
-        use CallOutcome::{Accepted, LeaseOver, PeerDown};
-        matches!(self, Self::Answered(Accepted | PeerDown | LeaseOver))
-    }
-}
-
-impl CompletionState {
+impl<T> CompletionState<T> {
     fn is_complete(&self) -> bool {
         !self.call_states.iter().any(|call| matches!(call, CallState::Open))
     }
 }
 
-impl Completion {
-    /// Creates the completion of some calls. It is over once those that are awaited have ended.
-    pub fn new(awaited: impl Iterator<Item = bool>) -> Self {
-        let first_state =
-            |is_awaited| if is_awaited { CallState::Open } else { CallState::Ignored };
-        let state = CompletionState {
-            call_states: awaited.map(first_state).collect(),
-            waker: None,
-            last_ended: None,
-        };
-        Self { state: Mutex::new(state) }
+impl<T> Completion<T> {
+    /// Creates a completion that waits for this many outcomes.
+    #[must_use]
+    pub fn for_all(calls: usize) -> Self {
+        let call_states = (0..calls).map(|_| CallState::Open).collect();
+        Self { state: Mutex::new(CompletionState { call_states, waker: None, last_ended: None }) }
     }
 
-    /// Records the outcome of a call.
-    pub fn answer(&self, call: u16, outcome: CallOutcome) {
+    /// Records the outcome of a call, unless it has one already.
+    pub fn answer(&self, call: u16, outcome: T) {
         let mut state = self.state.locked();
         let call_state = &mut state.call_states[usize::from(call)];
         if !matches!(call_state, CallState::Open) {
@@ -151,12 +94,6 @@ impl Completion {
         }
     }
 
-    /// Creates a completion that waits for every call.
-    #[must_use]
-    pub fn for_all(calls: usize) -> Self {
-        Self::new(std::iter::repeat_n(true, calls))
-    }
-
     /// Whether the wait is over. If it is not, `waker` is woken when it ends.
     pub fn is_over(&self, waker: &Waker) -> bool {
         let mut state = self.state.locked();
@@ -169,31 +106,9 @@ impl Completion {
         false
     }
 
-    /// Shows each of these calls that a live node has not accepted, with its outcome if it has ended.
-    #[inline]
-    pub fn visit_unmet(&self, calls: CallSet, mut visit: impl FnMut(u16, Option<&CallOutcome>)) {
-        let state = self.state.locked();
-        let check = |call: u16| match &state.call_states[usize::from(call)] {
-            CallState::Ignored => {}
-            met if met.is_met() => {}
-            CallState::Answered(outcome) => visit(call, Some(outcome)),
-            CallState::Open | CallState::Taken => visit(call, None),
-        };
-        if calls.has_overflowed {
-            (0..state.call_states.len() as u16).for_each(check);
-        } else {
-            calls.iter().for_each(check);
-        }
-    }
-
-    /// Whether all awaited calls have ended.
+    /// Whether all calls have ended.
     pub fn is_complete(&self) -> bool {
         self.state.locked().is_complete()
-    }
-
-    /// Whether this call is awaited, and has not ended.
-    pub fn is_open(&self, call: u16) -> bool {
-        matches!(self.state.locked().call_states.get(usize::from(call)), Some(CallState::Open))
     }
 
     /// The call that ended last.
@@ -201,66 +116,43 @@ impl Completion {
         self.state.locked().last_ended
     }
 
-    /// Whether this call succeeded.
-    pub fn succeeded(&self, call: u16) -> bool {
-        let call_state = &self.state.locked().call_states[usize::from(call)];
-        matches!(call_state, CallState::Answered(CallOutcome::Accepted))
-    }
-
-    /// Whether this call has ended because its node is down.
-    pub fn found_peer_down(&self, call: u16) -> bool {
-        let call_state = &self.state.locked().call_states[usize::from(call)];
-        matches!(call_state, CallState::Answered(CallOutcome::PeerDown))
-    }
-
-    /// Whether all live nodes have accepted their calls.
-    pub fn all_met(&self) -> bool {
-        self.state.locked().call_states.iter().all(CallState::is_met)
-    }
-
-    /// Takes the answer to a single call of a slot sync. None if the call has failed.
-    pub fn take_answer(&self) -> Option<Arc<[u8]>> {
-        match self.take(0)? {
-            CallOutcome::Answered(bytes) => Some(bytes),
-            _ => None,
+    /// The outcome of a call, if it has ended and nobody has taken it.
+    pub fn outcome(&self, call: u16) -> Option<T>
+    where
+        T: Clone,
+    {
+        match &self.state.locked().call_states[usize::from(call)] {
+            CallState::Answered(outcome) => Some(outcome.clone()),
+            CallState::Open | CallState::Taken => None,
         }
     }
 
-    /// Takes the outcome of a call, if it has ended. Do not take the outcomes of copies:
-    /// [`Completion::all_met`] still needs them.
-    pub fn take(&self, call: u16) -> Option<CallOutcome> {
+    /// Takes the outcome of a call, if it has ended.
+    pub fn take(&self, call: u16) -> Option<T> {
         let call_state = &mut self.state.locked().call_states[usize::from(call)];
         if let CallState::Open = call_state {
             return None;
         }
         match std::mem::replace(call_state, CallState::Taken) {
             CallState::Answered(outcome) => Some(outcome),
-            CallState::Ignored | CallState::Open | CallState::Taken => None,
+            CallState::Open | CallState::Taken => None,
         }
     }
 }
 
-/// A call that has not reached its node, and ends once that node can no longer answer reads.
-#[derive(Debug)]
-pub struct HeldCall {
-    completion: Arc<Completion>,
-    number: u16,
-    outcome: CallOutcome,
-}
-
-impl HeldCall {
-    /// Holds the call with this number, which is going to end with `outcome`.
-    pub fn new(completion: Arc<Completion>, number: u16, outcome: CallOutcome) -> Self {
-        Self { completion, number, outcome }
+impl Completion {
+    /// Whether this call was accepted.
+    pub fn succeeded(&self, call: u16) -> bool {
+        matches!(self.outcome(call), Some(CallOutcome::Accepted))
     }
 
-    /// Ends the call as lost, so that the writes that wait for it fail.
-    pub fn fail(self) {
-        self.completion.answer(self.number, CallOutcome::Lost);
-    }
-
-    /// Ends the call with the outcome that it was held with.
-    pub fn end(self) {
-        self.completion.answer(self.number, self.outcome);
+    /// Whether all nodes have accepted their calls, except those that are down.
+    pub fn all_met(&self) -> bool {
+        use CallOutcome::{Accepted, PeerDown};
+        let state = self.state.locked();
+        state
+            .call_states
+            .iter()
+            .all(|call| matches!(call, CallState::Answered(Accepted | PeerDown)))
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! This crate owns the [`Peers`]: the links to each node, the calls in flight on them, and how well
 //! the node answers. A thread makes calls through its own [`Rpc`], which also takes the replies, and
-//! waits for them with a [`Completion`]. Every call ends, at its deadline if not before.
+//! waits for them with a [`Completion`], or has a [`CallHandler`] told. Every call ends, at its
+//! deadline if not before.
 //!
-//! It must not know who owns a key, or what a failed call means for the copies of an item: it
-//! reports that to a [`CallObserver`]. It opens no link and reads no clock.
+//! It must not know who owns a key, what a call carries, or what its failure means for the caller. It
+//! opens no link and reads no clock.
 
 mod breaker;
 mod completion;
-mod copy_memory;
 mod latency;
 mod link_traffic;
 mod overview;
@@ -19,6 +19,7 @@ mod reach;
 mod replies;
 mod reply_memory;
 mod rpc;
+mod send;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -26,16 +27,16 @@ mod timers;
 mod wall_clocks;
 
 pub use breaker::Breakers;
-pub use completion::{CallOutcome, CallSet, Completion, HeldCall};
-pub use copy_memory::{CopyMemory, CountedCopies};
+pub use completion::{CallOutcome, Completion};
 pub use latency::HEDGE_MS;
 pub use link_traffic::SentBytes;
 pub use overview::{ClusterOverview, InfoVersion, OverviewCell};
-pub use peer::{FailedCall, Peer};
-pub use peers::{CallObserver, Peers};
+pub use peer::Peer;
+pub use peers::Peers;
 pub use replies::{Replies, Value};
 pub use reply_memory::{REPLY_BYTES_HIGH, ReplyMemory, room_on_link};
-pub use rpc::{Rpc, acknowledge, respond, send_message};
-pub use table::{Call, Holding};
+pub use rpc::Rpc;
+pub use send::{acknowledge, respond, send_message};
+pub use table::{Call, CallHandler};
 pub use timers::{Timer, WorkerTimers};
 pub use wall_clocks::WallClocks;

@@ -1,11 +1,11 @@
 //! One other node: the links to it and the calls in flight.
 
-use crate::completion::{CallOutcome, HeldCall};
+use crate::completion::CallOutcome;
 use crate::latency::PeerLatency;
-use crate::table::{Call, CallTable, Holding};
+use crate::table::{Call, CallTable};
 use ringcached_links::{CALL_MS, Link, SendRefused};
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use ringcached_wire::BULK_LANE;
 use std::net::SocketAddr;
@@ -103,19 +103,6 @@ impl Drop for LockedCalls<'_> {
     }
 }
 
-/// A call that has failed. It goes to the [`CallObserver`](crate::CallObserver).
-#[derive(Debug)]
-pub struct FailedCall {
-    /// The keys of the writes whose copies it carried.
-    pub keys: Vec<KeyHash>,
-    /// Whether their writes count although the node may still have the older values.
-    pub is_missed: bool,
-    /// Whether their writes are only acknowledged if the node has them.
-    pub is_awaited: bool,
-    /// Set if the call has not ended yet, because its writes may be acknowledged without the node.
-    pub held: Option<HeldCall>,
-}
-
 impl Peer {
     pub(crate) fn new(node: NodeId, lanes: usize) -> Self {
         let links = std::iter::repeat_with(PeerLink::default).take(lanes.max(1) + 1).collect();
@@ -130,40 +117,39 @@ impl Peer {
     }
 
     /// Sends a call on the link of a lane, or on the first link if that lane has none. `send`
-    /// puts the message with a call number on the link.
-    ///
-    /// # Errors
-    /// If there is no link, or no room for the call. Nothing was sent then.
+    /// puts the message with a call number on the link. Without a link or room, the call ends as unsent.
     #[inline]
     pub fn call(
         &self,
         lane: usize,
         call: Call,
         send: impl FnOnce(u32, &Link) -> Result<(), SendRefused>,
-    ) -> Result<(), FailedCall> {
+    ) {
         let mut state = self.lock_lane(lane);
         let Some(link) = state.link.clone() else {
             drop(state);
-            return Err(unsent(call));
+            return call.end(CallOutcome::Unsent);
         };
         if state.calls.len() == 0 {
-            state.wait_began_ms = started_ms(&call);
+            state.wait_began_ms = call.started().unix_ms();
         }
         let number = match state.calls.begin(call) {
             Ok(number) => number,
             Err(call) => {
                 drop(state);
-                return Err(unsent(call));
+                return call.end(CallOutcome::Unsent);
             }
         };
         // Sent under the lock: a reply cannot arrive before the call is in the table, and calls go
         // out in the order of their numbers.
         if send(number, &link).is_ok() {
-            return Ok(());
+            return;
         }
         let call = state.calls.end(number);
         drop(state);
-        call.map_or(Ok(()), |call| Err(unsent(call)))
+        if let Some(call) = call {
+            call.end(CallOutcome::Unsent);
+        }
     }
 
     /// The link for cluster messages.
@@ -213,60 +199,47 @@ impl Peer {
         }
     }
 
-    /// Ends a call with the outcome that its reply gives. Returns the mirrors that it has invalidated.
-    ///
-    /// # Errors
-    /// If the node has refused the call, or had no room for its copies.
+    /// Ends a call with the outcome that its reply gives.
     #[inline]
-    pub fn answered(
-        &self,
-        link: &Link,
-        number: u32,
-        outcome: CallOutcome,
-        now: Timestamp,
-    ) -> Result<Vec<Holding>, FailedCall> {
+    pub fn answered(&self, link: &Link, number: u32, outcome: CallOutcome, now: Timestamp) {
         let call = self.lock_link(link).and_then(|mut state| {
             state.last_reply_ms = now.unix_ms();
             state.calls.end(number)
         });
         // The call has already ended, for example at its deadline.
-        let Some(call) = call else { return Ok(Vec::new()) };
-        self.latency.record(now.unix_ms().saturating_sub(started_ms(&call)), now);
+        let Some(call) = call else { return };
+        self.latency.record(now.unix_ms().saturating_sub(call.started().unix_ms()), now);
         match outcome {
-            CallOutcome::Refused | CallOutcome::NoRoom => Err(self.fail(call, outcome)),
-            // The copy of a write that comes too late is as good as evicted.
-            CallOutcome::Answered(_) if !call.keys.is_empty() => {
-                call.end(CallOutcome::Accepted);
-                Ok(call.holdings)
-            }
-            outcome => {
-                call.end(outcome);
-                Ok(call.holdings)
-            }
+            CallOutcome::Refused | CallOutcome::NoRoom => self.fail(call, outcome),
+            outcome => call.end(outcome),
         }
     }
 
     /// Installs a new link. Calls on the old one are lost.
-    pub(crate) fn linked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
-        let state = self.lock_link(link);
-        state.map_or_else(Vec::new, |state| self.relink(state, Some(Arc::clone(link))))
+    pub(crate) fn linked(&self, link: &Arc<Link>) {
+        if let Some(state) = self.lock_link(link) {
+            self.relink(state, Some(Arc::clone(link)));
+        }
     }
 
     /// Removes a broken link, unless a newer one has replaced it.
-    pub(crate) fn unlinked(&self, link: &Arc<Link>) -> Vec<FailedCall> {
+    pub(crate) fn unlinked(&self, link: &Arc<Link>) {
         let is_current = |state: &LockedCalls<'_>| {
             state.link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
         };
-        let state = self.lock_link(link).filter(is_current);
-        state.map_or_else(Vec::new, |state| self.relink(state, None))
+        if let Some(state) = self.lock_link(link).filter(is_current) {
+            self.relink(state, None);
+        }
     }
 
     /// Replaces a link. All calls on the old link are lost.
-    fn relink(&self, mut state: LockedCalls<'_>, link: Option<Arc<Link>>) -> Vec<FailedCall> {
+    fn relink(&self, mut state: LockedCalls<'_>, link: Option<Arc<Link>>) {
         state.link = link;
         let calls = state.calls.all();
         drop(state);
-        calls.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
+        for call in calls {
+            self.fail(call, CallOutcome::Lost);
+        }
     }
 
     /// Ends the links to a node that has just been declared down. After a network partition, a link
@@ -288,36 +261,27 @@ impl Peer {
         }
     }
 
-    /// Ends all calls to a node that is down.
-    pub(crate) fn give_up(&self) -> Vec<FailedCall> {
+    /// Ends all calls, each with the outcome that `outcome_of` chooses.
+    pub fn give_up(&self, outcome_of: impl Fn(&Call) -> CallOutcome) {
         let calls: Vec<Call> = self.lock_all().flat_map(|mut state| state.calls.all()).collect();
-        calls.into_iter().map(|call| self.fail(call, CallOutcome::PeerDown)).collect()
+        for call in calls {
+            let outcome = outcome_of(&call);
+            self.fail(call, outcome);
+        }
     }
 
-    /// Stops waiting for all invalidations, if one has been in flight since this time and `end_lease`
-    /// succeeds. That is called after they are listed, so it only has to cover what has been sent by then.
-    pub fn give_up_invalidations(&self, since: Timestamp, end_lease: impl FnOnce() -> bool) {
-        let mut listed = Vec::new();
-        let mut is_any_late = false;
+    /// Shows the calls in flight, except those of slot transfers. Their link is locked meanwhile.
+    pub fn visit_calls(&self, mut visit: impl FnMut(&Call)) {
         let has_calls = |link: &&PeerLink| link.waiting_since_ms.load(Ordering::Relaxed) < u64::MAX;
         for link in self.links[..self.links.len() - 1].iter().filter(has_calls) {
-            for call in lock(link).calls.iter().filter(|call| call.is_awaited_invalidation()) {
-                is_any_late |= started_ms(call) <= since.unix_ms();
-                listed.push(call.waiter.clone());
-            }
-        }
-        // The calls stay in flight, so that the node still counts as silent.
-        if is_any_late && end_lease() {
-            for (completion, number) in listed {
-                completion.answer(number, CallOutcome::LeaseOver);
-            }
+            lock(link).calls.iter().for_each(&mut visit);
         }
     }
 
     /// Ends and counts a call that was sent in vain.
-    fn fail(&self, call: Call, outcome: CallOutcome) -> FailedCall {
+    fn fail(&self, call: Call, outcome: CallOutcome) {
         self.failed_calls.fetch_add(1, Ordering::Relaxed);
-        failed(call, outcome)
+        call.end(outcome);
     }
 
     /// The number of calls that the node refused or did not answer. Calls that were never sent do
@@ -336,9 +300,9 @@ impl Peer {
         }
     }
 
-    /// Ends the calls past their deadline. A worker's link
-    /// ends too if nothing has arrived on it in all that time, so that its calls take the first link.
-    pub(crate) fn tick(&self, now: Timestamp) -> Vec<FailedCall> {
+    /// Ends the calls past their deadline, and returns their number. A worker's link ends too
+    /// if nothing has arrived on it in all that time, so that its calls take the first link.
+    pub(crate) fn tick(&self, now: Timestamp) -> usize {
         let mut overdue = Vec::new();
         let workers = 1..self.links.len() - 1;
         // The transfer thread has a low priority, and may be preempted for long while it holds its
@@ -358,7 +322,11 @@ impl Peer {
                 self.measure(&link, now);
             }
         }
-        overdue.into_iter().map(|call| self.fail(call, CallOutcome::Lost)).collect()
+        let count = overdue.len();
+        for call in overdue {
+            self.fail(call, CallOutcome::Lost);
+        }
+        count
     }
 
     /// Whether the link for cluster messages is open.
@@ -371,14 +339,11 @@ impl Peer {
         self.lanes().skip(1).filter(|state| state.link.is_some()).count()
     }
 
-    /// The calls in flight that carry copies of new writes, by lane and number. With
-    /// `includes_requests`, those that forward requests too.
-    pub fn in_flight(&self, includes_requests: bool) -> Vec<(usize, u32)> {
-        let is_match =
-            |call: &Call| !call.keys.is_empty() || includes_requests && call.forwards_requests;
+    /// The calls in flight that match, by lane and number, except those of slot transfers.
+    pub fn in_flight(&self, matches: impl Fn(&Call) -> bool) -> Vec<(usize, u32)> {
         let links = self.lanes().enumerate();
         let numbers = |(lane, state): (usize, LockedCalls<'_>)| {
-            state.calls.numbers_matching(is_match).map(|number| (lane, number)).collect::<Vec<_>>()
+            state.calls.numbers_matching(&matches).map(|number| (lane, number)).collect::<Vec<_>>()
         };
         links.flat_map(numbers).collect()
     }
@@ -455,53 +420,21 @@ fn try_lock(link: &PeerLink) -> Option<LockedCalls<'_>> {
     Some(LockedCalls { state, copies: link })
 }
 
-/// The start of a call in Unix milliseconds.
-fn started_ms(call: &Call) -> u64 {
-    call.deadline.unix_ms().saturating_sub(CALL_MS)
-}
-
-fn unsent(call: Call) -> FailedCall {
-    failed(call, CallOutcome::Unsent)
-}
-
-pub(crate) fn failed(call: Call, outcome: CallOutcome) -> FailedCall {
-    let is_missed = match outcome {
-        CallOutcome::PeerDown => !call.keys.is_empty(),
-        CallOutcome::NoRoom => false,
-        _ => call.is_optional,
-    };
-    let is_awaited = !call.keys.is_empty() && !call.is_optional;
-    let later = match outcome {
-        _ if !call.holdings.is_empty() => CallOutcome::LeaseOver,
-        CallOutcome::PeerDown if !call.keys.is_empty() => CallOutcome::PeerDown,
-        outcome => {
-            call.end(outcome);
-            return FailedCall { keys: call.keys, is_missed, is_awaited, held: None };
-        }
-    };
-    let (completion, number) = call.waiter;
-    FailedCall {
-        keys: call.keys,
-        is_missed,
-        is_awaited,
-        held: Some(HeldCall::new(completion, number, later)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::completion::Completion;
 
-    fn begin_call(peer: &Peer, now_ms: u64) -> Result<u32, FailedCall> {
+    fn begin_call(peer: &Peer, now_ms: u64) -> Option<u32> {
         let now = Timestamp::from_unix_ms(now_ms);
         let call = Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, now);
-        let mut number = 0;
+        let mut number = None;
         let send = |call_number, _: &Link| {
-            number = call_number;
+            number = Some(call_number);
             Ok(())
         };
-        peer.call(0, call, send).map(|()| number)
+        peer.call(0, call, send);
+        number
     }
 
     #[test]
@@ -510,7 +443,7 @@ mod tests {
         let _sending = lock(peer.links.last().unwrap());
         let (sender, receiver) = std::sync::mpsc::channel();
         let ticking = Arc::clone(&peer);
-        std::thread::spawn(move || sender.send(ticking.tick(Timestamp::default()).len()));
+        std::thread::spawn(move || sender.send(ticking.tick(Timestamp::default())));
         assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(0));
     }
 
@@ -519,25 +452,25 @@ mod tests {
         let peer = Peer::new(NodeId(1), 1);
         let at = Timestamp::from_unix_ms;
         let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
-        drop(peer.linked(&link));
+        peer.linked(&link);
         let begin_call = |now_ms| begin_call(&peer, now_ms).unwrap();
         // A fast answer shows that the node is near.
         let fast = begin_call(4000);
-        peer.answered(&link, fast, CallOutcome::Accepted, at(4001)).unwrap();
+        peer.answered(&link, fast, CallOutcome::Accepted, at(4001));
         assert!(!peer.is_silent(at(5000)), "no call is in flight");
         let first = begin_call(5000);
         assert!(!peer.is_silent(at(5024)) && peer.is_silent(at(5025)));
         let second = begin_call(5030);
-        peer.answered(&link, first, CallOutcome::Accepted, at(5040)).unwrap();
+        peer.answered(&link, first, CallOutcome::Accepted, at(5040));
         assert!(!peer.is_silent(at(5064)) && peer.is_silent(at(5065)), "one call is left");
-        peer.answered(&link, second, CallOutcome::Accepted, at(5070)).unwrap();
+        peer.answered(&link, second, CallOutcome::Accepted, at(5070));
         assert!(!peer.is_silent(at(9000)), "all calls were answered");
     }
 
     #[test]
     fn calls_on_a_lane_are_those_of_its_worker() {
         let peer = Peer::new(NodeId(1), 2);
-        drop(peer.linked(&Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}))));
+        peer.linked(&Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {})));
         begin_call(&peer, 0).unwrap();
         assert_eq!(peer.calls_of_no_worker(), 1);
         std::mem::swap(&mut lock(&peer.links[0]).calls, &mut lock(&peer.links[1]).calls);
@@ -550,12 +483,12 @@ mod tests {
         let is_ended = |lane: usize, answered_ms| {
             let peer = Peer::new(NodeId(1), 2);
             let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
-            drop(peer.linked(&link));
+            peer.linked(&link);
             begin_call(&peer, 5000).unwrap();
             peer.record_progress(&link, at(answered_ms));
             let first = std::mem::take(&mut *lock(&peer.links[0]));
             *lock(&peer.links[lane]) = first;
-            assert_eq!(peer.tick(at(5000 + CALL_MS)).len(), 1);
+            assert_eq!(peer.tick(at(5000 + CALL_MS)), 1);
             link.is_ended()
         };
         assert!(is_ended(1, 4999));
@@ -567,17 +500,17 @@ mod tests {
     fn calls_sent_in_vain_are_counted() {
         let peer = Peer::new(NodeId(1), 1);
         let at = Timestamp::from_unix_ms;
-        assert!(begin_call(&peer, 0).is_err(), "there is no link");
+        assert!(begin_call(&peer, 0).is_none(), "there is no link");
         assert_eq!(peer.failed_calls(), 0);
         let link = Arc::new(Link::detached(NodeId(1), 1, 1 << 20, || {}));
-        drop(peer.linked(&link));
+        peer.linked(&link);
         let calls = [0, 1, 2].map(|now_ms| begin_call(&peer, now_ms).unwrap());
-        peer.answered(&link, calls[0], CallOutcome::Accepted, at(3)).unwrap();
-        assert!(peer.answered(&link, calls[1], CallOutcome::Refused, at(3)).is_err());
+        peer.answered(&link, calls[0], CallOutcome::Accepted, at(3));
+        peer.answered(&link, calls[1], CallOutcome::Refused, at(3));
         assert_eq!(peer.failed_calls(), 1);
-        assert_eq!(peer.tick(at(2 + CALL_MS)).len(), 1, "it is not answered in time");
+        assert_eq!(peer.tick(at(2 + CALL_MS)), 1, "it is not answered in time");
         begin_call(&peer, 3).unwrap();
-        assert_eq!(peer.unlinked(&link).len(), 1);
+        peer.unlinked(&link);
         assert_eq!(peer.failed_calls(), 3);
     }
 }

@@ -4,32 +4,19 @@ use crate::breaker::{BREAKER_FAILURES, Breakers};
 use crate::completion::{CallOutcome, Completion};
 use crate::link_traffic::{LinkTraffic, SentBytes};
 use crate::overview::OverviewCell;
-use crate::peer::{FailedCall, Peer};
+use crate::peer::Peer;
 use crate::reach::UnreachableNodes;
-use crate::table::{Call, Holding};
+use crate::table::Call;
 use crate::wall_clocks::WallClocks;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::{ActiveJob, ActiveJobs, Published, Subscriber};
-use ringcached_wire::{BULK_LANE, Message};
+use ringcached_wire::Message;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tracing::{info, warn};
-
-/// Is told what has become of calls and links, on whichever thread finds out.
-pub trait CallObserver: fmt::Debug + Send + Sync {
-    /// A call has failed. If it is [held](FailedCall::held), the observer has to end it.
-    fn failed(&self, node: NodeId, call: FailedCall);
-
-    /// A node has dropped these mirrors.
-    fn invalidated(&self, holdings: &[Holding]);
-
-    /// A link for slot transfers has opened.
-    fn bulk_link_opened(&self);
-}
 
 /// Peers by their IDs.
 pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
@@ -44,20 +31,15 @@ pub struct Peers {
     unreachable: UnreachableNodes,
     wall_clocks: WallClocks,
     traffic: LinkTraffic,
-    /// The threads that may have taken a failed call off its link, and not yet told the observer.
+    /// The threads that may have taken a failed call off its link, and not yet told its handler.
     settling: ActiveJobs,
     /// For the names and zones of the nodes.
     overviews: Arc<OverviewCell>,
-    observer: Box<dyn CallObserver>,
 }
 
 impl Peers {
     /// `lanes` counts those of the control thread and the workers.
-    pub fn new(
-        lanes: usize,
-        overviews: &Arc<OverviewCell>,
-        observer: impl CallObserver + 'static,
-    ) -> Self {
+    pub fn new(lanes: usize, overviews: &Arc<OverviewCell>) -> Self {
         Self {
             lanes,
             by_id: Published::default(),
@@ -67,7 +49,6 @@ impl Peers {
             traffic: LinkTraffic::default(),
             settling: ActiveJobs::default(),
             overviews: Arc::clone(overviews),
-            observer: Box::new(observer),
         }
     }
 
@@ -141,10 +122,7 @@ impl Peers {
         self.traffic.add(link);
         self.close_breaker(node);
         let _settling = self.begin_settling();
-        self.settle_all(node, peer.linked(link));
-        if link.lane() == BULK_LANE {
-            self.observer.bulk_link_opened();
-        }
+        peer.linked(link);
     }
 
     /// What this node has sent on its links since it started.
@@ -158,7 +136,7 @@ impl Peers {
         self.traffic.remove(link, self.overviews.last().is_in_other_zone(link.node()));
         if let Some(peer) = self.get(link.node()) {
             let _settling = self.begin_settling();
-            self.settle_all(peer.node, peer.unlinked(link));
+            peer.unlinked(link);
         }
     }
 
@@ -170,25 +148,12 @@ impl Peers {
         }
     }
 
-    /// Ends the calls to a node, and fails the writes that wait for it instead of journaling them.
-    pub fn fail_waiting_writes(&self, node: NodeId) {
-        for mut failed in self.get(node).map(|peer| peer.give_up()).unwrap_or_default() {
-            if failed.is_awaited
-                && let Some(call) = failed.held.take()
-            {
-                call.fail();
-                failed.is_missed = false;
-            }
-            self.settle(node, failed);
-        }
-    }
-
     /// Handles a node that is down: all calls to it end.
     pub fn down(&self, node: NodeId) {
         self.breakers.clear(node);
         self.wall_clocks.forget(node);
         if let Some(peer) = self.get(node) {
-            self.settle_all(node, peer.give_up());
+            peer.give_up(|_| CallOutcome::PeerDown);
         }
     }
 
@@ -263,8 +228,7 @@ impl Peers {
             let call = Call::awaited_by(completion, number as u16, now);
             let send = |call, link: &Link| link.send(|frame| message(call).encode(frame));
             match self.get(node) {
-                // A failed call is reported through `completion`.
-                Some(peer) => drop(peer.call(0, call, send)),
+                Some(peer) => peer.call(0, call, send),
                 None => call.end(CallOutcome::Unsent),
             }
         }
@@ -273,36 +237,20 @@ impl Peers {
     /// Ends all calls past their deadline.
     pub fn tick(&self, now: Timestamp) {
         for peer in self.all() {
-            let overdue = peer.tick(now);
-            if !overdue.is_empty() {
+            if peer.tick(now) > 0 {
                 self.count_timeout(peer.node, now);
             }
-            self.settle_all(peer.node, overdue);
         }
     }
 
-    pub(crate) fn settle(&self, node: NodeId, failed: FailedCall) {
-        self.observer.failed(node, failed);
-    }
-
-    pub(crate) fn report_invalidated(&self, holdings: &[Holding]) {
-        self.observer.invalidated(holdings);
-    }
-
-    /// Whether the observer knows of every failed call that is no longer in flight.
+    /// Whether every failed call that is no longer in flight has been reported to its handler.
     pub fn are_failures_settled(&self) -> bool {
         self.settling.are_over()
     }
 
-    /// A worker calls this before it ends calls that have failed, and keeps the guard until the
-    /// observer has been told.
+    /// A worker calls this before it ends calls that have failed, and keeps the guard until their
+    /// handlers have been told.
     pub(crate) fn begin_settling(&self) -> ActiveJob<'_> {
         self.settling.begin()
-    }
-
-    fn settle_all(&self, node: NodeId, failed: Vec<FailedCall>) {
-        for failed in failed {
-            self.settle(node, failed);
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! The replies to one call, with their values.
 
-use crate::rpc::send_message;
+use crate::send::send_message;
 use bytes::Bytes;
 use ringcached_links::Link;
 use ringcached_ring::NodeId;

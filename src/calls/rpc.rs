@@ -6,29 +6,25 @@
 //! control thread has to end them when their node dies.
 
 use crate::completion::{CallOutcome, Completion};
-use crate::copy_memory::CopyMemory;
 use crate::latency::HEDGE_MS;
-use crate::peer::{Peer, failed};
+use crate::peer::Peer;
 use crate::peers::{PeerMap, Peers};
 use crate::replies::Replies;
 use crate::reply_memory::ReplyMemory;
+use crate::send::send_message;
 use crate::table::Call;
 use crate::timers::WorkerTimers;
 use bytes::Bytes;
 use ringcached_connections::Budget;
-use ringcached_links::{CALL_MS, Link, SendRefused};
+use ringcached_links::{Link, SendRefused};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::Subscriber;
 use ringcached_wire::{Ack, Execute, Inspected, Message, ReadLease, SyncAnswer};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-
-// An acknowledged write has reached all owners within the time of one call.
-const _: () = assert!(CALL_MS <= IN_FLIGHT_MS);
 
 /// One thread's calls to other nodes.
 pub struct Rpc {
@@ -38,7 +34,6 @@ pub struct Rpc {
     by_id: RefCell<Subscriber<PeerMap>>,
     timers: Rc<WorkerTimers>,
     reply_memory: ReplyMemory,
-    copy_memory: CopyMemory,
     /// Nodes that have let a deadline pass, each with a time since which it has been silent.
     timed_out: RefCell<BTreeMap<NodeId, Timestamp>>,
 }
@@ -53,7 +48,6 @@ impl Rpc {
             by_id: RefCell::new(peers.subscribe()),
             timers: Rc::default(),
             reply_memory: ReplyMemory::new(buffers),
-            copy_memory: CopyMemory::default(),
             timed_out: RefCell::default(),
         }
     }
@@ -82,12 +76,6 @@ impl Rpc {
         &self.reply_memory
     }
 
-    /// The memory of this thread's copies in flight.
-    #[inline]
-    pub fn copy_memory(&self) -> &CopyMemory {
-        &self.copy_memory
-    }
-
     /// Calls a node. `message` makes the message for a call number.
     pub fn call<'m>(
         &self,
@@ -111,7 +99,8 @@ impl Rpc {
         large_values: &[Bytes],
     ) -> Arc<Completion> {
         let completion = Arc::new(Completion::for_all(1));
-        let call = Call { forwards_requests: true, ..Call::awaited_by(&completion, 0, now) };
+        let mut call = Call::awaited_by(&completion, 0, now);
+        call.forwards_requests = true;
         self.begin(to, call, |call, link| {
             send_message(link, &Message::Execute(Execute { call, ..requests }), large_values)
         });
@@ -152,13 +141,8 @@ impl Rpc {
     pub fn answered(&self, link: &Link, call: u32, outcome: CallOutcome, now: Timestamp) {
         let has_failed = matches!(outcome, CallOutcome::Refused | CallOutcome::NoRoom);
         let _settling = has_failed.then(|| self.peers.begin_settling());
-        let answered = self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
+        self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
         self.peers.close_breaker(link.node());
-        match answered.unwrap_or(Ok(Vec::new())) {
-            Ok(invalidated) if invalidated.is_empty() => {}
-            Ok(invalidated) => self.peers.report_invalidated(&invalidated),
-            Err(failed) => self.peers.settle(link.node(), failed),
-        }
     }
 
     /// Records that a part of a reply has arrived, so the peer is neither slow nor silent.
@@ -212,40 +196,9 @@ impl Rpc {
         call: Call,
         send: impl FnOnce(u32, &Link) -> Result<(), SendRefused>,
     ) {
-        let result = match self.by_id.borrow_mut().view().get(&to) {
+        match self.by_id.borrow_mut().view().get(&to) {
             Some(peer) => peer.call(self.lane, call, send),
-            None => Err(failed(call, CallOutcome::Unsent)),
-        };
-        if let Err(failed) = result {
-            self.peers.settle(to, failed);
+            None => call.end(CallOutcome::Unsent),
         }
     }
-}
-
-/// Sends a message at once. One with `large_values` shares their memory, and later messages may
-/// overtake it.
-///
-/// # Errors
-/// If the link has ended or is full. Nothing was sent then.
-pub fn send_message(
-    link: &Link,
-    message: &Message<'_>,
-    large_values: &[Bytes],
-) -> Result<(), SendRefused> {
-    if large_values.is_empty() {
-        link.send(|frame| message.encode(frame))
-    } else {
-        link.send_large(message.encode_sharing(large_values))
-    }
-}
-
-/// Sends an answer. If there is no room for it, the deadline of the call ends it, and the other node
-/// asks again.
-pub fn respond(link: &Link, answer: &Message<'_>) {
-    let _ = link.send(|frame| answer.encode(frame));
-}
-
-/// Accepts or refuses a call.
-pub fn acknowledge(link: &Link, call: u32, accepted: bool) {
-    respond(link, &Message::Ack(Ack { call, accepted }));
 }

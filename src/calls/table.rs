@@ -1,10 +1,10 @@
 //! The calls to one peer that are in flight, each with a deadline.
 
 use crate::completion::{CallOutcome, Completion};
-use crate::copy_memory::CountedCopies;
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::KeyHash;
+use std::any::Any;
+use std::fmt;
 use std::sync::Arc;
 
 /// Maximum unfinished calls to one peer. Each belongs to one batch of a connection, and the low
@@ -14,56 +14,68 @@ const CALLS_MAX: usize = 1 << 16;
 /// One call in flight.
 #[derive(Debug)]
 pub struct Call {
-    /// The batch that waits for the outcome, and the number of this call within the batch.
-    pub waiter: (Arc<Completion>, u16),
-    /// The keys of the writes whose copies the call carries.
-    pub keys: Vec<KeyHash>,
-    /// The memory of those copies, which the link holds until the call ends.
-    pub counted: Option<CountedCopies>,
-    /// Whether one of the writes is acknowledged even if the call fails.
-    pub is_optional: bool,
-    /// The mirrors that the call invalidates.
-    pub holdings: Vec<Holding>,
-    /// Whether the call forwards requests.
-    pub forwards_requests: bool,
+    recipient: OutcomeRecipient,
+    pub(crate) forwards_requests: bool,
     /// The call ends at this time, answered or not.
-    pub deadline: Timestamp,
+    deadline: Timestamp,
+}
+
+/// Acts on the outcome of a call at once, even if nobody waits for it any more.
+pub trait CallHandler: Any + fmt::Debug + Send {
+    /// Is called exactly once, on whichever thread finds out. It must not begin another call.
+    fn ended(self: Box<Self>, outcome: CallOutcome);
+}
+
+#[derive(Debug)]
+enum OutcomeRecipient {
+    Completion(Arc<Completion>, u16),
+    Handler(Box<dyn CallHandler>),
 }
 
 impl Call {
-    /// A call without copies or requests, which is this one among those of a completion.
+    /// A call that has this number among those of a completion.
     #[inline]
     pub fn awaited_by(completion: &Arc<Completion>, number: u16, now: Timestamp) -> Self {
-        Self {
-            waiter: (Arc::clone(completion), number),
-            keys: Vec::new(),
-            counted: None,
-            is_optional: false,
-            holdings: Vec::new(),
-            forwards_requests: false,
-            deadline: now.after_ms(CALL_MS),
+        Self::new(OutcomeRecipient::Completion(Arc::clone(completion), number), now)
+    }
+
+    /// A call whose outcome goes to a handler.
+    #[inline]
+    pub fn handled_by(handler: impl CallHandler, now: Timestamp) -> Self {
+        Self::new(OutcomeRecipient::Handler(Box::new(handler)), now)
+    }
+
+    #[inline]
+    fn new(recipient: OutcomeRecipient, now: Timestamp) -> Self {
+        Self { recipient, forwards_requests: false, deadline: now.after_ms(CALL_MS) }
+    }
+
+    /// Its handler, if it has one of this type.
+    #[must_use]
+    pub fn handler<H: CallHandler>(&self) -> Option<&H> {
+        let OutcomeRecipient::Handler(handler) = &self.recipient else { return None };
+        (&**handler as &dyn Any).downcast_ref()
+    }
+
+    /// Whether it was made by [`Rpc::execute`](crate::Rpc::execute).
+    #[must_use]
+    pub fn forwards_requests(&self) -> bool {
+        self.forwards_requests
+    }
+
+    /// When it was made.
+    #[must_use]
+    pub fn started(&self) -> Timestamp {
+        Timestamp::from_unix_ms(self.deadline.unix_ms().saturating_sub(CALL_MS))
+    }
+
+    #[inline]
+    pub(crate) fn end(self, outcome: CallOutcome) {
+        match self.recipient {
+            OutcomeRecipient::Completion(completion, number) => completion.answer(number, outcome),
+            OutcomeRecipient::Handler(handler) => handler.ended(outcome),
         }
     }
-
-    pub(crate) fn is_awaited_invalidation(&self) -> bool {
-        let (completion, number) = &self.waiter;
-        !self.holdings.is_empty() && completion.is_open(*number)
-    }
-
-    /// Reports the outcome to the batch that waits for it.
-    pub fn end(&self, outcome: CallOutcome) {
-        let (completion, number) = &self.waiter;
-        completion.answer(*number, outcome);
-    }
-}
-
-/// One mirror on another node. If that node fetches the item again, it is another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
-    /// The key of the item.
-    pub hash: KeyHash,
-    /// Tells it from earlier and later mirrors of the key.
-    pub serial: u32,
 }
 
 /// The calls in flight by call number. The low half of a number is an index into the table. The

@@ -142,7 +142,6 @@ pub(crate) fn recorder_parts(
         work: parts.work.clone(),
         journal: Arc::clone(&parts.journal),
         trust: Arc::clone(&parts.trust),
-        readers: Arc::clone(&parts.readers),
         repairs: Arc::clone(&parts.repairs),
         min_nodes_for_writes: config.min_nodes_for_writes,
     }

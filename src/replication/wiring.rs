@@ -103,7 +103,7 @@ impl ReplicationParts {
         let holders = Arc::default();
         let replicator = Replicator::new(me, &repairs, &journal, &readers, &holders);
         let overviews = Arc::default();
-        let peers = Arc::new(Peers::new(threads.count() - 1, &overviews, replicator.clone()));
+        let peers = Arc::new(Peers::new(threads.count() - 1, &overviews));
         let batches = Arc::new(ActiveBatches::new(threads.count()));
         let mirrors = Arc::default();
         let remotes = Arc::new(Remotes::new(clock.now()));

@@ -3,11 +3,10 @@
 
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
-use ringcached_calls::HeldCall;
 use ringcached_cluster::epochs::{Epochs, JOURNAL_KEYS_MAX};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::Readers;
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_replication::JournalWait;
+use ringcached_ring::KeyHash;
 use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -25,7 +24,7 @@ pub(crate) struct Journaling {
 #[derive(Debug)]
 struct JournalBatch {
     keys: Vec<KeyHash>,
-    calls: Vec<(NodeId, HeldCall)>,
+    calls: Vec<JournalWait>,
     since: Timestamp,
     /// Set once they are in this node's journal: the call to the keeper, which counts as accepted if there is none.
     entered: Option<Answers>,
@@ -36,7 +35,7 @@ impl Journaling {
         self.batches.is_empty()
     }
 
-    pub(crate) fn add(&mut self, keys: &[KeyHash], calls: Vec<(NodeId, HeldCall)>, now: Timestamp) {
+    pub(crate) fn add(&mut self, keys: &[KeyHash], calls: Vec<JournalWait>, now: Timestamp) {
         for keys in keys.chunks(KEPT_KEYS_MAX) {
             self.batches.push_back(JournalBatch {
                 keys: keys.to_vec(),
@@ -89,15 +88,15 @@ impl Journaling {
     }
 
     /// Lets the writes be acknowledged that are safe now, and fails those that have waited for too long.
-    pub(crate) fn release(&mut self, epochs: &Epochs, readers: &Readers, now: Timestamp) {
+    pub(crate) fn release(&mut self, epochs: &Epochs, now: Timestamp) {
         self.flushes.clear();
         while let Some(JournalBatch { entered: Some(call), since, calls, .. }) =
             self.batches.front_mut()
         {
             if epochs.is_active() && call.is_accepted() {
-                calls.drain(..).for_each(|(node, call)| readers.end_with_lease(node, call));
+                calls.drain(..).for_each(JournalWait::finish);
             } else if now >= since.after_ms(IN_FLIGHT_MS) {
-                calls.drain(..).for_each(|(_, call)| call.fail());
+                calls.drain(..).for_each(JournalWait::fail);
             } else {
                 return;
             }

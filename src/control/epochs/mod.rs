@@ -20,8 +20,7 @@ use ringcached_cluster::epochs::{
 use ringcached_cluster::{ClusterView, Fitness, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_replication::{
-    Authority, ClusterClock, JournalQueue, MissedWrites, Readers, Repairs, SharedView, Trust,
-    WorkInFlight,
+    Authority, ClusterClock, JournalQueue, MissedWrites, Repairs, SharedView, Trust, WorkInFlight,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -79,7 +78,6 @@ pub(crate) struct RecorderHandles {
     pub(crate) work: WorkInFlight,
     pub(crate) journal: Arc<JournalQueue>,
     pub(crate) trust: Arc<Trust>,
-    pub(crate) readers: Arc<Readers>,
     pub(crate) repairs: Arc<Repairs>,
     pub(crate) min_nodes_for_writes: usize,
 }
@@ -231,7 +229,7 @@ impl EpochRecorder {
             self.update_contacts(known);
             self.apply_doubts(known, purging, now);
         }
-        self.journaling.release(&self.epochs, &self.handles.readers, now);
+        self.journaling.release(&self.epochs, now);
 
         let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
         let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();

@@ -9,7 +9,7 @@ use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Readers, Repairs};
+use ringcached_replication::{Readers, Repairs, give_up_invalidations};
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl ReadLeases {
     /// A node that is merely idle gets some time to answer, because it would lose its mirrors.
     pub(crate) fn end_lapsed_mirror_leases(&self, peers: &Peers, now: Timestamp) {
         for peer in peers.all() {
-            peer.give_up_invalidations(now - self.mirror_lease / 3, || {
+            give_up_invalidations(&peer, now - self.mirror_lease / 3, || {
                 self.readers.try_end_mirror_lease(peer.node, now)
             });
         }

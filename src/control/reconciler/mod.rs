@@ -426,7 +426,7 @@ impl Reconciler {
         for (node, cause) in lost {
             if cause == Cause::NoAnswer && self.known.is_outnumbered() {
                 // Most have come from the other side, which would lose their keys at the heal.
-                self.peers.fail_waiting_writes(node);
+                ringcached_replication::fail_waiting_writes(&self.peers, node);
             }
             self.takeover.cut_off(node);
         }

@@ -88,7 +88,7 @@ impl Dispatcher {
 
     /// Whether the batch's own copies are all answered. If not, `waker` is woken when they are.
     pub(super) fn are_own_copies_answered(&self, waker: &Waker) -> bool {
-        self.own_copies().is_none_or(|copies| copies.completion.is_over(waker))
+        self.own_copies().is_none_or(|copies| copies.is_over(waker))
     }
 
     /// Makes the first attempt for every key, within the batch that has deferred the requests.

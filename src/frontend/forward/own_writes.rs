@@ -6,9 +6,8 @@
 use super::Forwarding;
 use super::dispatcher::Dispatcher;
 use super::requests::DeferredRequests;
-use ringcached_calls::CallSet;
 use ringcached_protocol::item::{HashedKey, Key, Op, Request};
-use ringcached_replication::Confirmation;
+use ringcached_replication::{Confirmation, WaitSet};
 use ringcached_ring::KeyHash;
 use ringcached_wire::{WriteAttempt, WriteId, WriteTag};
 use smallvec::SmallVec;
@@ -30,7 +29,7 @@ struct OwnWrite {
     /// Its key ends here, and begins where the previous one ends.
     key_end: u32,
     id: WriteId,
-    calls: CallSet,
+    waits: WaitSet,
     outdates_item: bool,
     discards_value: bool,
     only_deletes: bool,
@@ -48,13 +47,13 @@ enum OwnWritesStage {
 
 impl OwnWrites {
     #[inline]
-    pub(crate) fn push(&mut self, request: &Request<'_>, id: WriteId, calls: CallSet) {
+    pub(crate) fn push(&mut self, request: &Request<'_>, id: WriteId, waits: WaitSet) {
         self.keys.extend_from_slice(request.key.bytes());
         self.writes.push(OwnWrite {
             hash: request.key.hash,
             key_end: self.keys.len() as u32,
             id,
-            calls,
+            waits,
             outdates_item: request.op.outdates_item(),
             discards_value: request.op.discards_value(),
             only_deletes: matches!(request.op, Op::Delete(_)),
@@ -98,7 +97,7 @@ impl OwnWrites {
         let mut is_any_missing = false;
         for write in &mut self.writes {
             write.confirmation =
-                copies.confirmation(write.calls, dispatcher.worker().rpc().peers());
+                copies.confirmation(write.waits, dispatcher.worker().rpc().peers());
             is_any_missing |= write.confirmation == Confirmation::Missing;
         }
         is_any_missing

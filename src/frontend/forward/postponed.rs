@@ -25,7 +25,7 @@ pub(super) async fn fetch_window(dispatcher: &Dispatcher) -> Reserved {
     let copies = window.iter().filter(|&&(number, _)| !requests.wants_value(number));
     let copy_bytes: usize = copies.map(|(_, value_len)| value_len).sum();
     let _turn = if copy_bytes > 0 {
-        Some(dispatcher.worker().rpc().copy_memory().take_turn().await)
+        Some(dispatcher.worker().copy_memory().take_turn().await)
     } else {
         None
     };

@@ -239,7 +239,7 @@ impl<'a> RequestBatch<'a> {
     #[inline]
     fn may_lack_memory(&self, request: &Request<'_>) -> bool {
         self.pressure == Pressure::Replies && request.wanted.value != WantedValue::No
-            || self.worker.rpc().copy_memory().is_backed_up() && !request.reads()
+            || self.worker.copy_memory().is_backed_up() && !request.reads()
     }
 
     /// Whether a request finds nothing here, and might find something in the old fleet.
@@ -352,16 +352,16 @@ impl<'a> RequestBatch<'a> {
         let executed = self.executor.execute(role, request, placed, shared, |response, item| {
             format.render_with_value(request, response, out, |out| write_value(item, out));
         });
-        let Ok(ExecutedRequest { response, copies }) = &executed else { return Err(NotPrimary) };
+        let Ok(ExecutedRequest { response, waits }) = &executed else { return Err(NotPrimary) };
         if !response.has_value(request.wanted) {
             format.render(request, response, out.bytes());
         }
         self.accounting.record(request, Dialect::of(format), response);
-        if !copies.is_empty() {
+        if !waits.is_empty() {
             let reply = from..out.bytes().len();
             let write = self.executor.last_write();
             let unfinished = self.unfinished();
-            unfinished.forwarding().own_writes_mut().push(request, write, *copies);
+            unfinished.forwarding().own_writes_mut().push(request, write, *waits);
             unfinished.gaps().push(reply, format, Awaited::Copies);
         } else if response.outcome == Outcome::NoRoom && self.executor.has_left_old_item() {
             self.worker.remove_later(request.key, self.worker.now());

@@ -263,7 +263,7 @@ fn a_postponed_write_waits_for_its_turn() {
     let mut scene = Scene::new(&[ME]);
     scene.send(&format!("set k 0 0 10000\r\n{}\r\n", "x".repeat(10_000)));
     let worker = Rc::clone(&scene.session.thread.worker);
-    let memory = worker.rpc().copy_memory();
+    let memory = worker.copy_memory();
     let _backlog = memory.count(5 << 20);
     let turn = memory.take_turn().now_or_never().unwrap();
     // This has a single node route its requests as a cluster does.

@@ -86,7 +86,7 @@ impl LaneHandler {
 
 impl PeerHandler for LaneHandler {
     fn linked(&self, link: Arc<Link>) {
-        self.worker.rpc().peers().linked(&link);
+        self.server.borrow().linked(&link);
     }
 
     fn frame(&self, link: &Arc<Link>, frame: &[u8]) {

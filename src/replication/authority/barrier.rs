@@ -4,7 +4,8 @@
 //! Each worker has a link of its own, so an announcement may overtake copies that a worker sent
 //! before it.
 
-use ringcached_calls::{Peer, Peers};
+use crate::copies::CopiesInFlight;
+use ringcached_calls::{Call, Peer, Peers};
 use ringcached_ring::NodeId;
 use ringcached_sync::ActiveBatches;
 use std::sync::Arc;
@@ -71,10 +72,14 @@ impl Barrier {
         }
         let to = self.to;
         let includes_requests = self.includes_requests;
+        let is_awaited = |call: &Call| {
+            call.handler::<CopiesInFlight>().is_some()
+                || includes_requests && call.forwards_requests()
+        };
         let calls = self.calls.get_or_insert_with(|| {
             let peers = self.work.peers.all().into_iter();
             let peers = peers.filter(|peer| to.is_none_or(|to| peer.node == to));
-            peers.map(|peer| PeerCalls { calls: peer.in_flight(includes_requests), peer }).collect()
+            peers.map(|peer| PeerCalls { calls: peer.in_flight(is_awaited), peer }).collect()
         });
         for PeerCalls { peer, calls } in calls.iter_mut() {
             calls.retain(|&(lane, number)| peer.is_in_flight(lane, number));
@@ -89,36 +94,9 @@ impl Barrier {
 mod tests {
     use super::*;
     use crate::testing::parts_of;
-    use ringcached_calls::{Call, CallOutcome, Completion};
-    use ringcached_links::Link;
-    use ringcached_protocol::item::Timestamp;
-
-    const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
-    const OTHER: NodeId = NodeId(2);
 
     fn work() -> WorkInFlight {
-        let work = parts_of(&[NodeId(1)], &Arc::default()).work.clone();
-        work.peers.linked(&Arc::new(Link::detached(OTHER, 1, 1 << 20, || {})));
-        work
-    }
-
-    /// Begins a call that carries copies for these slots.
-    fn call(work: &WorkInFlight, keys: Vec<u64>) -> u32 {
-        let keys = keys.into_iter().map(ringcached_ring::KeyHash).collect();
-        let call = Call { keys, ..Call::awaited_by(&Arc::new(Completion::for_all(1)), 0, NOW) };
-        let mut call_number = 0;
-        let peer = work.peers.get(OTHER).unwrap();
-        let send = |number, _: &Link| {
-            call_number = number;
-            Ok(())
-        };
-        peer.call(0, call, send).unwrap();
-        call_number
-    }
-
-    fn answer(work: &WorkInFlight, number: u32) {
-        let link = Link::detached(OTHER, 1, 1 << 20, || {});
-        work.peers.get(OTHER).unwrap().answered(&link, number, CallOutcome::Accepted, NOW).unwrap();
+        parts_of(&[NodeId(1)], &Arc::default()).work.clone()
     }
 
     #[test]
@@ -137,31 +115,5 @@ mod tests {
         work.batches.end(0);
         work.batches.begin(0);
         assert!(barrier.is_over());
-    }
-
-    /// Copies that a batch sends before it ends count as well.
-    #[test]
-    fn it_waits_for_copies_in_flight_but_not_for_later_ones() {
-        let work = work();
-        work.batches.begin(0);
-        let mut barrier = work.barrier(Some(OTHER));
-        assert!(!barrier.is_over());
-        let copies = call(&work, vec![7]);
-        let request = call(&work, Vec::new());
-        work.batches.end(0);
-        assert!(!barrier.is_over());
-        call(&work, vec![8]);
-        answer(&work, request);
-        assert!(!barrier.is_over());
-        answer(&work, copies);
-        assert!(barrier.is_over());
-    }
-
-    #[test]
-    fn it_does_not_wait_for_copies_to_other_nodes() {
-        let work = work();
-        call(&work, vec![7]);
-        assert!(work.barrier(Some(NodeId(3))).is_over());
-        assert!(!work.barrier(None).is_over());
     }
 }

@@ -1,9 +1,10 @@
 //! Copies of items on their way to other owners, and invalidations on their way to mirrors. Each node
-//! gets one message of either kind.
+//! gets one message of either kind. The batch also lists what its writes wait for.
 
 use crate::copies::WrittenItem;
+use crate::copies::wait::{WaitSet, WriteWait};
+use crate::mirrors::holders::Holding;
 use bytes::Bytes;
-use ringcached_calls::{CallOutcome, CallSet, Completion, Holding, Peers};
 use ringcached_cluster::{ClusterView, Primaries};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Meta, RecacheState, Timestamp, Version};
@@ -13,7 +14,6 @@ use ringcached_wire::{
     EncodedReceipt, QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem,
 };
 use smallvec::SmallVec;
-use std::sync::Arc;
 
 /// Bytes that a batch collects for other nodes before it sends them.
 pub const BATCH_BYTES_HIGH: usize = 256 << 10;
@@ -31,8 +31,11 @@ pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 #[derive(Debug, Default)]
 pub(crate) struct CopyBatch {
     calls: Vec<CopyCall>,
-    /// Calls that carry required copies of what the current request wrote.
-    required: CallSet,
+    invalidations: Vec<(NodeId, Holding)>,
+    journaled: Vec<KeyHash>,
+    waits: SmallVec<[WriteWait; 2]>,
+    /// The waits of the current request.
+    required: WaitSet,
     items: usize,
     bytes: usize,
     /// For items that were not just written: the version below which no acknowledged write has replaced them.
@@ -59,8 +62,24 @@ impl CopyBatch {
         &self.calls
     }
 
+    /// What the writes wait for.
+    pub(crate) fn waits(&self) -> &[WriteWait] {
+        &self.waits
+    }
+
+    /// The mirrors that a node has to drop.
+    pub(crate) fn holdings_of(&self, node: NodeId) -> Vec<Holding> {
+        let own = self.invalidations.iter().filter(|&&(holder, _)| holder == node);
+        own.map(|&(_, holding)| holding).collect()
+    }
+
+    /// The keys for the journal.
+    pub(crate) fn journaled(&self) -> &[KeyHash] {
+        &self.journaled
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
-        self.calls.is_empty()
+        self.calls.is_empty() && self.waits.is_empty()
     }
 
     /// The bytes of all keys and values.
@@ -82,28 +101,29 @@ impl CopyBatch {
         written: &WrittenItem<'_>,
         content: CopyContent,
     ) {
-        let call = self.add_written(to, written, content);
-        self.require(call);
+        self.add_written(to, written, content);
+        self.require(WriteWait::Replica(to));
     }
 
     /// Records that an owner gets no copy of what the current request has written, because it is down.
     /// The reply waits until its read lease is over.
     pub(crate) fn leave_out(&mut self, owner: NodeId) {
-        let call = self.call_to(owner, CopyPayload::Nothing);
-        self.require(call);
+        self.require(WriteWait::ReadLease(owner));
     }
 
     /// Invalidates a mirror of what the current request has written. The reply waits for that.
     pub(crate) fn add_invalidation(&mut self, to: NodeId, holding: Holding) {
-        let call = self.call_to(to, CopyPayload::Invalidations);
-        self.calls[call].holdings.push(holding);
+        self.invalidations.push((to, holding));
         self.items += 1;
-        self.require(call);
+        self.require(WriteWait::Mirror(to));
     }
 
-    fn require(&mut self, call: usize) {
-        self.calls[call].is_awaited = true;
-        self.required.push(call as u16);
+    fn require(&mut self, wait: WriteWait) {
+        let number = self.waits.iter().position(|&known| known == wait).unwrap_or_else(|| {
+            self.waits.push(wait);
+            self.waits.len() - 1
+        });
+        self.required.add(number);
     }
 
     /// Adds a copy that needs no acknowledgement.
@@ -113,10 +133,9 @@ impl CopyBatch {
     }
 
     /// Makes the reply to the current request wait until its key is in the journal of this node.
-    pub(crate) fn add_to_journal(&mut self, me: NodeId, key: KeyHash) {
-        let call = self.call_to(me, CopyPayload::Journal);
-        self.calls[call].journaled.push(key);
-        self.require(call);
+    pub(crate) fn add_to_journal(&mut self, key: KeyHash) {
+        self.journaled.push(key);
+        self.require(WriteWait::Journal);
     }
 
     /// Adds an item of a slot sync, which is repeated as a whole if a message fails.
@@ -127,13 +146,11 @@ impl CopyBatch {
         item: &StoredItem<'_>,
         content: CopyContent,
     ) {
-        let call = self.add_item(to, None, key, item, content);
-        self.calls[call].is_awaited = true;
+        self.add_item(to, None, key, item, content);
     }
 
-    /// Ends the current request. Returns the calls that must be acknowledged before the client gets
-    /// the reply.
-    pub(crate) fn end_request(&mut self) -> CallSet {
+    /// Ends the current request. Returns what its reply has to wait for.
+    pub(crate) fn end_request(&mut self) -> WaitSet {
         std::mem::take(&mut self.required)
     }
 
@@ -162,16 +179,16 @@ impl CopyBatch {
         item: &StoredItem<'_>,
         content: CopyContent,
     ) -> usize {
-        let number = self.call_to(to, CopyPayload::Items);
+        let number = self.call_to(to);
         self.calls[number].add(write, key, item, content);
         self.items += 1;
         self.bytes += key.len() + if content == CopyContent::Whole { item.value_len() } else { 0 };
         number
     }
 
-    /// The number of the call that takes this payload to a node.
-    fn call_to(&mut self, to: NodeId, payload: CopyPayload) -> usize {
-        let known = self.calls.iter().position(|call| call.to == to && call.payload == payload);
+    /// The number of the call that takes copies to a node.
+    fn call_to(&mut self, to: NodeId) -> usize {
+        let known = self.calls.iter().position(|call| call.to == to);
         known.unwrap_or_else(|| {
             // A transfer message is nearly always filled, so its buffer is allocated at full size.
             let capacity = if self.is_transfer { BULK_TURN_ROOM_BYTES } else { 0 };
@@ -179,7 +196,7 @@ impl CopyBatch {
                 // The usual room for four is too large for the allocator's fast path.
                 self.calls = Vec::with_capacity(2);
             }
-            self.calls.push(CopyCall::new(to, payload, capacity));
+            self.calls.push(CopyCall::new(to, capacity));
             self.calls.len() - 1
         })
     }
@@ -222,30 +239,15 @@ impl CopyContent {
     }
 }
 
-/// What a call takes to its node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CopyPayload {
-    Items,
-    Invalidations,
-    /// Keys for the control thread of this node.
-    Journal,
-    /// The node is down, so the call is never sent.
-    Nothing,
-}
-
 /// The copies for one node.
 #[derive(Debug)]
 pub(crate) struct CopyCall {
     to: NodeId,
-    payload: CopyPayload,
     items: SmallVec<[CopiedItem; 1]>,
     /// The keys and the small values, one after the other.
     bytes: Vec<u8>,
     receipts: SmallVec<[[u8; EncodedReceipt::BYTES]; 1]>,
-    holdings: Vec<Holding>,
-    is_awaited: bool,
     is_optional: bool,
-    journaled: Vec<KeyHash>,
 }
 
 /// A copied item. Its key ends at `key_end`, and its value at `value_end` unless it is large.
@@ -261,19 +263,9 @@ struct CopiedItem {
 }
 
 impl CopyCall {
-    fn new(to: NodeId, payload: CopyPayload, capacity: usize) -> Self {
+    fn new(to: NodeId, capacity: usize) -> Self {
         let bytes = Vec::with_capacity(capacity);
-        Self {
-            to,
-            payload,
-            items: SmallVec::new(),
-            bytes,
-            receipts: SmallVec::new(),
-            holdings: Vec::new(),
-            is_awaited: false,
-            is_optional: false,
-            journaled: Vec::new(),
-        }
+        Self { to, items: SmallVec::new(), bytes, receipts: SmallVec::new(), is_optional: false }
     }
 
     fn add(
@@ -307,18 +299,9 @@ impl CopyCall {
         self.to
     }
 
-    pub(crate) fn payload(&self) -> CopyPayload {
-        self.payload
-    }
-
     /// The encoded receipts of the writes.
     pub(crate) fn receipts(&self) -> &[u8] {
         self.receipts.as_flattened()
-    }
-
-    /// The mirrors to invalidate.
-    pub(crate) fn holdings(&self) -> &[Holding] {
-        &self.holdings
     }
 
     /// Whether one of the writes is acknowledged without waiting for its copy.
@@ -354,100 +337,8 @@ impl CopyCall {
     }
 
     /// The keys of the writes whose copies it has.
-    pub(crate) fn keys(&self) -> Vec<KeyHash> {
+    pub(crate) fn keys(&self) -> SmallVec<[KeyHash; 2]> {
         self.items.iter().filter_map(|item| Some(item.write?.key)).collect()
-    }
-
-    pub(crate) fn journaled(&self) -> &[KeyHash] {
-        &self.journaled
-    }
-}
-
-/// Whether all live owners have a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Confirmation {
-    /// They do.
-    Complete,
-    /// One had no room for it, and has dropped the older value instead.
-    NoRoom,
-    /// One has not said so, but may if it gets another copy.
-    Missing,
-    /// One has had no link for so long that it is no use to wait.
-    Unreachable,
-}
-
-impl Confirmation {
-    /// Whether a write may be acknowledged. One that `only_deletes` needs no room.
-    #[inline]
-    #[must_use]
-    pub fn suffices(self, only_deletes: bool) -> bool {
-        self == Self::Complete || self == Self::NoRoom && only_deletes
-    }
-}
-
-/// A batch of copies in flight. If a call fails, its slots are marked as stale, and its writes may be
-/// retried.
-#[derive(Debug)]
-pub struct SentCopies {
-    /// The outcomes of the calls that carry the copies.
-    pub completion: Arc<Completion>,
-    /// When they were sent.
-    pub at: Timestamp,
-    receivers: SmallVec<[NodeId; 2]>,
-    bytes: usize,
-}
-
-impl SentCopies {
-    pub(crate) fn new(batch: &CopyBatch, now: Timestamp) -> Self {
-        Self {
-            completion: Arc::new(Completion::new(batch.calls.iter().map(|call| call.is_awaited))),
-            at: now,
-            receivers: batch.calls.iter().map(CopyCall::receiver).collect(),
-            bytes: batch.bytes,
-        }
-    }
-
-    /// The bytes that the links hold until the copies are sent.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// How far the write that waits for these calls has got.
-    #[inline]
-    #[must_use]
-    pub fn confirmation(&self, calls: CallSet, peers: &Peers) -> Confirmation {
-        let mut worst = Confirmation::Complete;
-        self.completion.visit_unmet(calls, |call, outcome| {
-            worst = worst.max(match outcome {
-                Some(CallOutcome::NoRoom) => Confirmation::NoRoom,
-                _ if peers.is_unreachable(self.receivers[usize::from(call)]) => {
-                    Confirmation::Unreachable
-                }
-                _ => Confirmation::Missing,
-            });
-        });
-        worst
-    }
-
-    /// The number and the receiver of each call.
-    pub(crate) fn receivers(&self) -> impl Iterator<Item = (u16, NodeId)> {
-        (0..).zip(self.receivers.iter().copied())
-    }
-
-    /// The owners that lack these copies, because they are down.
-    #[must_use]
-    pub fn left_out(&self) -> Vec<NodeId> {
-        let down = self.receivers().filter(|&(call, _)| self.completion.found_peer_down(call));
-        down.map(|(_, node)| node).collect()
-    }
-
-    /// A node that has not answered yet, or else the one that answered last.
-    #[must_use]
-    pub fn slowest_receiver(&self) -> Option<NodeId> {
-        let open =
-            self.receivers().map(|(call, _)| call).find(|&call| self.completion.is_open(call));
-        open.or_else(|| self.completion.last_ended()).map(|call| self.receivers[usize::from(call)])
     }
 }
 
@@ -456,6 +347,7 @@ mod tests {
     use super::*;
     use crate::testing::{START_MS, parts_of};
     use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
+    use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
     /// Adds an item with this many bytes of key and value to a batch.

@@ -1,8 +1,8 @@
 //! Takes the keys of writes that some node misses from the workers to the control thread, which has the
 //! journal. Nothing enters it while all nodes are present.
 
+use crate::copies::journal_wait::JournalWait;
 use crossbeam_utils::CachePadded;
-use ringcached_calls::HeldCall;
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::{Locked, SharedSlotSet};
@@ -41,8 +41,8 @@ pub struct MissedWrites {
     pub flushed_prefixes: BTreeSet<Box<[u8]>>,
     /// Nodes that may still count as present, although a copy hasn't reached them.
     pub missed_by: Vec<NodeId>,
-    /// The calls that keep the writes from being acknowledged, each with the node that it was for.
-    pub calls: Vec<(NodeId, HeldCall)>,
+    /// What keeps the writes from being acknowledged.
+    pub calls: Vec<JournalWait>,
 }
 
 impl JournalQueue {
@@ -94,12 +94,7 @@ impl JournalQueue {
     /// Queues the keys of some writes, with the node that has missed them if it is known. If a
     /// `call` keeps their client waiting, the control thread is woken.
     #[cold]
-    pub fn add(
-        &self,
-        keys: &[KeyHash],
-        missed_by: Option<NodeId>,
-        call: Option<(NodeId, HeldCall)>,
-    ) {
+    pub fn add(&self, keys: &[KeyHash], missed_by: Option<NodeId>, call: Option<JournalWait>) {
         let is_awaited = call.is_some();
         let mut writes =
             self.shards[keys.first().map_or(0, |key| key.0 as usize % SHARDS)].locked();

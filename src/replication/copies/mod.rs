@@ -3,25 +3,32 @@
 
 pub(crate) mod batch;
 pub(crate) mod journal_queue;
+pub(crate) mod journal_wait;
+pub(crate) mod memory;
 pub(crate) mod readers;
+pub(crate) mod sender;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trust;
+pub(crate) mod wait;
 
-use crate::copies::batch::{CopiedWrite, CopyBatch, CopyContent, CopyPayload, SentCopies};
+use crate::copies::batch::{CopiedWrite, CopyBatch, CopyCall, CopyContent};
 use crate::copies::journal_queue::JournalQueue;
+use crate::copies::journal_wait::JournalWait;
+use crate::copies::memory::{CopyMemory, CountedCopies};
 use crate::copies::readers::Readers;
-use crate::mirrors::holders::MirrorHolders;
+use crate::copies::sender::CopySender;
+use crate::copies::wait::{PendingWait, SentCopies, WaitOutcome, WriteWait};
+use crate::mirrors::holders::{Holding, MirrorHolders};
 use crate::repair::Repairs;
-use ringcached_calls::{
-    Call, CallObserver, CallOutcome, FailedCall, HeldCall, Holding, Rpc, send_message,
-};
+use ringcached_calls::{Call, CallHandler, CallOutcome, Peer, Peers, send_message};
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Key, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{Store, StoredItem};
-use ringcached_wire::{EncodedReceipt, Invalidate, Message, MirrorTerms, Replicate};
+use ringcached_store::StoredItem;
+use ringcached_wire::{EncodedReceipt, Invalidate, Message, MirrorTerms};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Decides who has to hear of a write, sends that, and settles the calls that fail.
@@ -143,7 +150,7 @@ impl Replicator {
     #[inline]
     pub(crate) fn journal(&self, batch: &mut CopyBatch, view: &ClusterView, hash: KeyHash) {
         if self.journal.slots().contains(view.slot(hash)) {
-            batch.add_to_journal(self.me, hash);
+            batch.add_to_journal(hash);
         }
     }
 
@@ -155,85 +162,152 @@ impl Replicator {
         }
     }
 
-    /// Sends copies of items to their other owners, and invalidates their mirrors. They were read
-    /// after the report on epochs with this `sequence`.
+    /// Sends the copies of a batch's writes, and sets off all else that they wait for.
     pub(crate) fn send(
-        &self,
-        rpc: &Rpc,
-        store: &Store,
-        batch: &CopyBatch,
-        sequence: u64,
-        now: Timestamp,
+        self: &Arc<Self>,
+        sender: &CopySender<'_>,
+        memory: &CopyMemory,
     ) -> SentCopies {
-        let sent = SentCopies::new(batch, now);
-        for (number, copies) in (0..).zip(batch.calls()) {
-            let to = copies.receiver();
-            let call = Call::awaited_by(&sent.completion, number, now);
-            match copies.payload() {
-                CopyPayload::Items => {
-                    let call = Call {
-                        keys: copies.keys(),
-                        counted: rpc.copy_memory().count(copies.size().1),
-                        is_optional: copies.is_optional(),
-                        ..call
-                    };
-                    rpc.begin(to, call, |call, link| {
-                        let (items, large_values) = copies.items(now);
-                        let floor = store.flushes().flush_floor(now).0;
-                        let current_until = batch
-                            .current_until()
-                            .unwrap_or_else(|| store.versions().delivered_until(now))
-                            .0;
-                        let receipts = copies.receipts();
-                        let copies =
-                            Replicate { call, floor, current_until, sequence, items, receipts };
-                        send_message(link, &Message::Replicate(copies), &large_values)
-                    });
+        let batch = sender.batch;
+        let send_copies = |copies: &CopyCall, wait| {
+            let handler = CopiesInFlight {
+                replicator: Arc::clone(self),
+                to: copies.receiver(),
+                keys: copies.keys(),
+                wait,
+                is_optional: copies.is_optional(),
+                _memory: memory.count(copies.size().1),
+            };
+            sender.send(copies, Call::handled_by(handler, sender.now));
+        };
+        let sent = SentCopies::new(batch.waits(), batch.bytes(), sender.now);
+        for (wait, pending) in sent.pending() {
+            match wait {
+                WriteWait::Replica(node) => {
+                    let copies = batch.calls().iter().find(|copies| copies.receiver() == node);
+                    send_copies(copies.expect("the wait came with a copy"), Some(pending));
                 }
-                CopyPayload::Invalidations => invalidate(rpc, to, copies.holdings(), call),
-                CopyPayload::Journal => {
-                    let (completion, number) = call.waiter;
-                    let call = HeldCall::new(completion, number, CallOutcome::Accepted);
-                    self.journal.add(copies.journaled(), None, Some((to, call)));
+                WriteWait::Mirror(node) => self.invalidate(sender, node, pending),
+                WriteWait::Journal => {
+                    let wait = JournalWait { wait: pending, missed_by: None };
+                    self.journal.add(batch.journaled(), None, Some(wait));
                 }
-                CopyPayload::Nothing => {
-                    let (completion, number) = call.waiter;
-                    let call = HeldCall::new(completion, number, CallOutcome::PeerDown);
-                    self.readers.end_with_lease(to, call);
-                }
+                WriteWait::ReadLease(node) => self.readers.end_with_lease(node, pending),
+            }
+        }
+        for copies in batch.calls() {
+            if !batch.waits().contains(&WriteWait::Replica(copies.receiver())) {
+                send_copies(copies, None);
             }
         }
         sent
     }
-}
 
-impl CallObserver for Replicator {
-    /// Marks the slots of copies that did not reach a node as stale, and has their writes wait until
-    /// they are journaled and the node answers no reads.
-    fn failed(&self, node: NodeId, failed: FailedCall) {
-        self.repairs.stale.mark_keys_missed(node, &failed.keys);
-        if failed.is_missed {
-            self.journal.add(&failed.keys, Some(node), failed.held.map(|call| (node, call)));
-        } else if let Some(call) = failed.held {
-            self.readers.end_with_lease(node, call);
-        }
-    }
-
-    fn invalidated(&self, holdings: &[Holding]) {
-        for &holding in holdings {
-            self.holders.remove(holding);
-        }
-    }
-
-    fn bulk_link_opened(&self) {
-        self.repairs.transfers.wake();
+    fn invalidate(self: &Arc<Self>, sender: &CopySender<'_>, to: NodeId, wait: PendingWait) {
+        let holdings = sender.batch.holdings_of(to);
+        let hashes: Vec<u8> =
+            holdings.iter().flat_map(|holding| holding.hash.0.to_le_bytes()).collect();
+        let handler = InvalidationsInFlight { replicator: Arc::clone(self), to, holdings, wait };
+        sender.rpc.begin(to, Call::handled_by(handler, sender.now), |call, link| {
+            send_message(link, &Message::Invalidate(Invalidate { call, hashes: &hashes }), &[])
+        });
     }
 }
 
-fn invalidate(rpc: &Rpc, to: NodeId, holdings: &[Holding], call: Call) {
-    let hashes: Vec<u8> =
-        holdings.iter().flat_map(|holding| holding.hash.0.to_le_bytes()).collect();
-    rpc.begin(to, Call { holdings: holdings.to_vec(), ..call }, |call, link| {
-        send_message(link, &Message::Invalidate(Invalidate { call, hashes: &hashes }), &[])
+/// The copies of new writes on their way to one node.
+#[derive(Debug)]
+pub(crate) struct CopiesInFlight {
+    replicator: Arc<Replicator>,
+    to: NodeId,
+    keys: SmallVec<[KeyHash; 2]>,
+    /// None if no write waits for this node.
+    wait: Option<PendingWait>,
+    /// Whether one of the writes is acknowledged even if the call fails.
+    is_optional: bool,
+    _memory: Option<CountedCopies>,
+}
+
+impl CallHandler for CopiesInFlight {
+    /// A copy that has not arrived makes its slot stale. If its write counts all the same, the node
+    /// keeps an older value, so the key is journaled.
+    fn ended(self: Box<Self>, outcome: CallOutcome) {
+        let Replicator { repairs, journal, readers, .. } = &*self.replicator;
+        let outcome = match outcome {
+            // The answer lists the copies that came too late, which are as good as evicted.
+            CallOutcome::Accepted | CallOutcome::Answered(_) => WaitOutcome::Met,
+            CallOutcome::NoRoom => {
+                repairs.stale.mark_keys_missed(self.to, &self.keys);
+                WaitOutcome::NoRoom
+            }
+            CallOutcome::PeerDown => {
+                repairs.stale.mark_keys_missed(self.to, &self.keys);
+                let missed_by = Some((self.to, Arc::clone(readers)));
+                let wait = self.wait.map(|wait| JournalWait { wait, missed_by });
+                return journal.add(&self.keys, Some(self.to), wait);
+            }
+            _ => {
+                repairs.stale.mark_keys_missed(self.to, &self.keys);
+                if self.is_optional {
+                    journal.add(&self.keys, Some(self.to), None);
+                }
+                WaitOutcome::Failed
+            }
+        };
+        if let Some(wait) = self.wait {
+            wait.end(outcome);
+        }
+    }
+}
+
+/// Ends the calls to a node that is down, and fails the writes that wait for it instead of journaling them.
+pub fn fail_waiting_writes(peers: &Peers, node: NodeId) {
+    let Some(peer) = peers.get(node) else { return };
+    peer.give_up(|call| match call.handler::<CopiesInFlight>() {
+        Some(copies) if !copies.is_optional => CallOutcome::Lost,
+        _ => CallOutcome::PeerDown,
     });
+}
+
+/// The invalidations on their way to one node.
+#[derive(Debug)]
+struct InvalidationsInFlight {
+    replicator: Arc<Replicator>,
+    to: NodeId,
+    holdings: Vec<Holding>,
+    wait: PendingWait,
+}
+
+impl CallHandler for InvalidationsInFlight {
+    fn ended(self: Box<Self>, outcome: CallOutcome) {
+        let Replicator { holders, readers, .. } = &*self.replicator;
+        if matches!(outcome, CallOutcome::Accepted) {
+            for &holding in &self.holdings {
+                holders.remove(holding);
+            }
+            self.wait.end(WaitOutcome::Met);
+        } else {
+            readers.end_with_lease(self.to, self.wait);
+        }
+    }
+}
+
+/// Stops waiting for all invalidations to a node, if one has been in flight since this time and `end_lease`
+/// succeeds. That is called after they are listed, so it only has to cover what has been sent by then.
+pub fn give_up_invalidations(peer: &Peer, since: Timestamp, end_lease: impl FnOnce() -> bool) {
+    let mut waits = Vec::new();
+    let mut is_any_late = false;
+    peer.visit_calls(|call| {
+        if let Some(InvalidationsInFlight { wait, .. }) = call.handler()
+            && !wait.is_over()
+        {
+            is_any_late |= call.started() <= since;
+            waits.push(wait.clone());
+        }
+    });
+    // The calls stay in flight, so that the node still counts as silent.
+    if is_any_late && end_lease() {
+        for wait in waits {
+            wait.end(WaitOutcome::LeaseOver);
+        }
+    }
 }

@@ -2,8 +2,8 @@
 //! lease. No write is acknowledged here until each of them that has a copy knows of it, or has lost
 //! its lease.
 
+use crate::copies::wait::{PendingWait, WaitOutcome};
 use crate::mirrors::lease::GrantedMirrorLease;
-use ringcached_calls::HeldCall;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
@@ -26,7 +26,7 @@ pub struct Readers {
 #[derive(Debug)]
 struct Reader {
     /// The writes that could not be passed on to it. None once its read lease is over.
-    waiting: Mutex<Option<Vec<HeldCall>>>,
+    waiting: Mutex<Option<Vec<PendingWait>>>,
     mirror_lease: GrantedMirrorLease,
 }
 
@@ -64,24 +64,24 @@ impl Readers {
         self.nodes.load().get(&node).is_none_or(|reader| reader.mirror_lease.try_end(now))
     }
 
-    /// Records that a node's lease is over, and ends the calls that have waited for that.
+    /// Records that a node's lease is over, and lets the writes go on that have waited for that.
     pub fn remove(&self, node: NodeId) {
         let Some(reader) = self.nodes.update(|nodes| nodes.remove(&node)) else { return };
         self.first_mirror_lease.fetch_max(reader.mirror_lease.number(), Ordering::Relaxed);
-        let calls = reader.waiting.locked().take();
-        calls.into_iter().flatten().for_each(HeldCall::end);
+        let waits = reader.waiting.locked().take();
+        waits.into_iter().flatten().for_each(|wait| wait.end(WaitOutcome::LeaseOver));
     }
 
-    /// Ends a call as soon as a node has no lease, which may be now.
-    pub fn end_with_lease(&self, node: NodeId, call: HeldCall) {
+    /// Ends a wait as soon as a node has no lease, which may be now.
+    pub(crate) fn end_with_lease(&self, node: NodeId, wait: PendingWait) {
         if let Some(reader) = self.nodes.load().get(&node)
-            && let Some(calls) = &mut *reader.waiting.locked()
+            && let Some(waits) = &mut *reader.waiting.locked()
         {
-            calls.push(call);
+            waits.push(wait);
             self.write_held.notify_one();
             return;
         }
-        call.end();
+        wait.end(WaitOutcome::LeaseOver);
     }
 
     /// Returns when a write has begun to wait for the end of a lease.
@@ -92,18 +92,18 @@ impl Readers {
     /// The nodes for the end of whose lease a write is waiting.
     #[must_use]
     pub fn awaited(&self) -> Vec<NodeId> {
-        let has_calls = |reader: &Reader| {
-            reader.waiting.locked().as_ref().is_some_and(|calls| !calls.is_empty())
+        let has_waits = |reader: &Reader| {
+            reader.waiting.locked().as_ref().is_some_and(|waits| !waits.is_empty())
         };
         let nodes = self.nodes.load();
-        nodes.iter().filter(|(_, reader)| has_calls(reader)).map(|(&node, _)| node).collect()
+        nodes.iter().filter(|(_, reader)| has_waits(reader)).map(|(&node, _)| node).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringcached_calls::{CallOutcome, Completion};
+    use crate::copies::wait::{SentCopies, WriteWait};
     use std::pin::pin;
     use std::task::{Context, Waker};
 
@@ -113,17 +113,14 @@ mod tests {
         let [first, second] = [1, 2].map(NodeId);
         readers.add(first, 100);
         readers.add(second, 100);
-        let writes = [1, 2, 3].map(|node| {
-            let completion = Arc::new(Completion::for_all(1));
-            readers.end_with_lease(
-                NodeId(node),
-                HeldCall::new(Arc::clone(&completion), 0, CallOutcome::PeerDown),
-            );
-            completion
+        let writes = [1, 2, 3].map(NodeId).map(|node| {
+            let sent = SentCopies::new(&[WriteWait::ReadLease(node)], 0, Timestamp::default());
+            sent.pending().for_each(|(_, wait)| readers.end_with_lease(node, wait));
+            sent
         });
         let mut context = Context::from_waker(Waker::noop());
         assert!(pin!(readers.write_held()).poll(&mut context).is_ready());
-        let ended = || writes.each_ref().map(|write| write.is_complete());
+        let ended = || writes.each_ref().map(|write| write.is_over(Waker::noop()));
         readers.add(first, 100);
         assert_eq!((ended(), readers.awaited()), ([false, false, true], vec![first, second]));
         readers.remove(first);

@@ -2,18 +2,22 @@
 
 use crate::testing::{START_MS, parts_of, tick};
 use crate::worker::replies::ReplyBuilder;
-use crate::{Confirmation, Executor, Primary, ReplicationParts, SentCopies, Worker};
-use ringcached_calls::CallSet;
+use crate::{
+    Confirmation, Executor, JournalWait, Primary, ReplicationParts, SentCopies, WaitSet, Worker,
+    fail_waiting_writes, give_up_invalidations,
+};
 use ringcached_links::{CALL_MS, Link};
 use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_ring::NodeId;
-use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, MirrorRequest, Reply, Role};
+use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, MirrorRequest, PathProbe, Reply, Role};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::Waker;
 
 const REPLICA: NodeId = NodeId(2);
+const MIRROR: NodeId = NodeId(3);
 const SET: &[u8] = b"set k 0 0 1\r\nv\r\n";
 
 struct Scene {
@@ -31,7 +35,7 @@ impl Scene {
     }
 
     /// Executes a request in a batch of its own.
-    fn execute(&self, text: &[u8]) -> (CallSet, Option<SentCopies>) {
+    fn execute(&self, text: &[u8]) -> (WaitSet, Option<SentCopies>) {
         let _batch = self.worker.begin_batch();
         let router = self.worker.router();
         let command = ItemRequest::parse(Protocol::Text, text, router.seed()).unwrap();
@@ -40,7 +44,7 @@ impl Scene {
         let placed = router.place(request.key.hash);
         let mut executor = Executor::new(&self.worker);
         let result = executor.execute(Role::Primary, &request, Some(&placed), None, |_, _| ());
-        (result.unwrap().copies, executor.finish())
+        (result.unwrap().waits, executor.finish())
     }
 
     /// Checks that the item of `SET` is on the link, and returns the number of its call.
@@ -55,6 +59,23 @@ impl Scene {
         copies.call
     }
 
+    /// Lists a mirror of the key of `SET` on a third node, and returns the link to that.
+    fn add_mirror(&self) -> Arc<Link> {
+        let link = Arc::new(Link::detached(MIRROR, 1, 1 << 20, || {}));
+        self.parts.peers.linked(&link);
+        self.parts.readers.add(MIRROR, 300);
+        let hash = self.worker.router().hashed(Key::new(b"k").unwrap()).hash;
+        assert!(self.parts.replicator.add_holder(hash, MIRROR, self.worker.now()).term_ms > 0);
+        link
+    }
+
+    /// Executes `SET`, and has the replica accept it.
+    fn replicate(&self) -> (WaitSet, SentCopies) {
+        let (waits, sent) = self.execute(SET);
+        self.reply(&Message::Ack(Ack { call: self.take_copy(), accepted: true }));
+        (waits, sent.unwrap())
+    }
+
     fn reply(&self, message: &Message<'_>) {
         assert!(self.worker.rpc().take_reply(&self.link, message, None, || self.worker.now()));
     }
@@ -63,9 +84,9 @@ impl Scene {
 #[test]
 fn a_write_returns_the_copies_that_its_reply_waits_for() {
     let scene = Scene::new();
-    let (calls, sent) = scene.execute(SET);
+    let (waits, sent) = scene.execute(SET);
     let sent = sent.unwrap();
-    let confirmation = || sent.confirmation(calls, &scene.parts.peers);
+    let confirmation = || sent.confirmation(waits, &scene.parts.peers);
     assert_eq!(confirmation(), Confirmation::Missing);
     scene.reply(&Message::Ack(Ack { call: scene.take_copy(), accepted: true }));
     assert_eq!(confirmation(), Confirmation::Complete);
@@ -158,13 +179,13 @@ fn appends_to_a_large_value_are_postponed_while_its_copies_back_up() {
     assert_eq!(executed_appends(0), Some(4));
     assert_eq!(executed_appends(LEN), Some(2), "those that have waited for their turn");
     scene.parts.peers.unlinked(&scene.link);
-    assert!(!scene.worker.rpc().copy_memory().is_backed_up(), "the calls have ended");
+    assert!(!scene.worker.copy_memory().is_backed_up(), "the calls have ended");
 }
 
 #[test]
 fn a_read_has_no_copies() {
-    let (calls, sent) = Scene::new().execute(b"get k\r\n");
-    assert!(calls.is_empty() && sent.is_none());
+    let (waits, sent) = Scene::new().execute(b"get k\r\n");
+    assert!(waits.is_empty() && sent.is_none());
 }
 
 #[test]
@@ -177,14 +198,109 @@ fn a_failed_copy_leaves_its_write_unconfirmed_and_marks_its_slot_as_stale() {
     ];
     for fault in faults {
         let scene = Scene::new();
-        let (calls, sent) = scene.execute(SET);
+        let (waits, sent) = scene.execute(SET);
         fault(&scene);
         let sent = sent.unwrap();
-        assert!(sent.completion.is_complete());
-        assert_ne!(sent.confirmation(calls, &scene.parts.peers), Confirmation::Complete);
+        assert!(sent.is_over(Waker::noop()));
+        assert_ne!(sent.confirmation(waits, &scene.parts.peers), Confirmation::Complete);
         let key = scene.worker.router().hashed(Key::new(b"k").unwrap());
         let stale = &scene.parts.repairs.stale;
         assert!(stale.has(REPLICA, scene.parts.store.replica().slot(key.hash)));
         assert_eq!(stale.count(REPLICA), 1);
     }
+}
+
+#[test]
+fn a_write_whose_replica_goes_down_waits_for_the_journal_and_then_for_the_read_lease() {
+    let scene = Scene::new();
+    scene.parts.readers.add(REPLICA, 300);
+    let (waits, sent) = scene.execute(SET);
+    let sent = sent.unwrap();
+    scene.parts.peers.down(REPLICA);
+    let missed = scene.parts.journal.take();
+    assert_eq!((missed.keys.len(), missed.missed_by), (1, vec![REPLICA]));
+    assert!(scene.parts.readers.awaited().is_empty());
+    missed.calls.into_iter().for_each(JournalWait::finish);
+    assert!(!sent.is_over(Waker::noop()));
+    scene.parts.readers.remove(REPLICA);
+    assert_eq!(sent.confirmation(waits, &scene.parts.peers), Confirmation::Complete);
+    assert_eq!(sent.left_out(), [REPLICA]);
+}
+
+#[test]
+fn a_write_that_misses_its_replica_fails_unless_it_is_journaled() {
+    let faults: [fn(&ReplicationParts); 2] = [
+        |parts| fail_waiting_writes(&parts.peers, REPLICA),
+        |parts| {
+            parts.peers.down(REPLICA);
+            parts.journal.take().calls.into_iter().for_each(JournalWait::fail);
+        },
+    ];
+    for fault in faults {
+        let scene = Scene::new();
+        let (waits, sent) = scene.execute(SET);
+        let sent = sent.unwrap();
+        fault(&scene.parts);
+        assert!(sent.is_over(Waker::noop()) && scene.parts.journal.take().keys.is_empty());
+        assert_eq!(sent.confirmation(waits, &scene.parts.peers), Confirmation::Missing);
+    }
+}
+
+#[test]
+fn writes_wait_for_a_mirror_until_its_node_has_dropped_it() {
+    let scene = Scene::new();
+    let link = scene.add_mirror();
+    let (_, first) = scene.replicate();
+    let frame = link.take_outgoing();
+    let Ok(Message::Invalidate(invalidation)) = Message::decode(&frame[FRAME_PREFIX_BYTES..])
+    else {
+        panic!("no invalidation was sent");
+    };
+    let (_, second) = scene.replicate();
+    assert!(!first.is_over(Waker::noop()) && !second.is_over(Waker::noop()));
+    let ack = Message::Ack(Ack { call: invalidation.call, accepted: true });
+    assert!(scene.worker.rpc().take_reply(&link, &ack, None, || scene.worker.now()));
+    assert!(first.is_over(Waker::noop()) && scene.replicate().1.is_over(Waker::noop()));
+}
+
+#[test]
+fn a_write_outwaits_the_lease_of_a_mirror_that_it_cannot_reach() {
+    let ends: [fn(&Scene, &Arc<Link>); 2] = [
+        |scene, _| {
+            let peer = scene.parts.peers.get(MIRROR).unwrap();
+            give_up_invalidations(&peer, scene.worker.now(), || true);
+        },
+        |scene, link| {
+            scene.parts.peers.unlinked(link);
+            assert_eq!(scene.parts.readers.awaited(), [MIRROR]);
+            scene.parts.readers.remove(MIRROR);
+        },
+    ];
+    for end_lease in ends {
+        let scene = Scene::new();
+        let link = scene.add_mirror();
+        let (waits, sent) = scene.replicate();
+        assert_eq!(sent.slowest_receiver(), Some(MIRROR));
+        end_lease(&scene, &link);
+        assert_eq!(sent.confirmation(waits, &scene.parts.peers), Confirmation::Complete);
+        assert!(sent.left_out().is_empty(), "it is no owner");
+    }
+}
+
+#[test]
+fn a_barrier_waits_for_the_copies_of_earlier_batches_and_for_no_other_call() {
+    let scene = Scene::new();
+    let batch = scene.worker.begin_batch();
+    let mut barrier = scene.parts.work.barrier(Some(REPLICA));
+    assert!(!barrier.is_over());
+    drop(batch);
+    scene.execute(SET);
+    let call = scene.take_copy();
+    let probe = |call| Message::PathProbe(PathProbe { call, padding: &[] });
+    scene.worker.rpc().call(REPLICA, scene.worker.now(), probe);
+    assert!(!barrier.is_over() && !scene.parts.work.barrier(None).is_over());
+    assert!(scene.parts.work.barrier(Some(MIRROR)).is_over());
+    scene.execute(SET);
+    scene.reply(&Message::Ack(Ack { call, accepted: true }));
+    assert!(barrier.is_over());
 }

@@ -3,7 +3,6 @@
 
 use crate::hashed::HashMapByKey;
 use crossbeam_utils::CachePadded;
-use ringcached_calls::Holding;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_sync::Locked;
@@ -24,6 +23,14 @@ pub(crate) struct MirrorHolders {
     count_max: AtomicUsize,
     /// The last step of the sweep that removes holders whose term is over.
     swept_step: AtomicU64,
+}
+
+/// One mirror on another node. If that node fetches the item again, it is another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holding {
+    pub(crate) hash: KeyHash,
+    /// Tells it from earlier and later mirrors of the key.
+    serial: u32,
 }
 
 /// On cache lines of its own, so that workers do not slow each other down.

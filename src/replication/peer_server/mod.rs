@@ -23,9 +23,9 @@ use ringcached_ring::KeyHash;
 use ringcached_store::RECENT_READS_MAX;
 use ringcached_telemetry::ForecastExchange;
 use ringcached_wire::{
-    CompareDigests, CompareItems, Flush, HandOverOutbox, HandOverRemovals, Inspect, Inspected,
-    Invalidate, Message, NamespacesNotice, REPLICATE_ITEMS_MAX, RecentReads, SYNC_ENTRIES_MAX,
-    SyncAnswer,
+    BULK_LANE, CompareDigests, CompareItems, Flush, HandOverOutbox, HandOverRemovals, Inspect,
+    Inspected, Invalidate, Message, NamespacesNotice, REPLICATE_ITEMS_MAX, RecentReads,
+    SYNC_ENTRIES_MAX, SyncAnswer,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -95,6 +95,14 @@ impl PeerServer {
             remotes: Arc::clone(&parts.remotes),
             cluster_clock: parts.cluster_clock.clone(),
             forecast: Arc::clone(&parts.telemetry.forecast),
+        }
+    }
+
+    /// Starts to use a new link.
+    pub fn linked(&self, link: &Arc<Link>) {
+        self.peers.linked(link);
+        if link.lane() == BULK_LANE {
+            self.repairs.transfers.wake();
         }
     }
 

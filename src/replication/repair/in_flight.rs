@@ -1,22 +1,34 @@
 //! The messages in flight of one scan over the memory.
 
-use crate::copies::batch::SentCopies;
-use ringcached_calls::CallOutcome;
+use crate::copies::batch::{CopyBatch, CopyCall};
+use ringcached_calls::{CallOutcome, Completion};
 use ringcached_ring::NodeId;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::task::Waker;
 
 /// Maximum bytes that one transfer pass has in flight: a little more than a link of ten gigabits
 /// holds.
 const BULK_WINDOW_BYTES: usize = 2 << 20;
 
-/// The messages in flight, with the bytes of each.
+/// The batches in flight, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct InFlight(VecDeque<(SentCopies, usize)>);
+pub(crate) struct InFlight(VecDeque<SentBatch>);
+
+#[derive(Debug)]
+struct SentBatch {
+    receivers: Vec<NodeId>,
+    outcomes: Arc<Completion>,
+    bytes: usize,
+}
 
 impl InFlight {
-    pub(crate) fn push(&mut self, sent: SentCopies, bytes: usize) {
-        self.0.push_back((sent, bytes));
+    /// Adds a batch that has just been sent. `waker` is woken when its calls have ended.
+    pub(crate) fn push(&mut self, batch: &CopyBatch, outcomes: Arc<Completion>, waker: &Waker) {
+        // If the calls are already over, they could not be sent.
+        let bytes = if outcomes.is_over(waker) { 0 } else { batch.bytes() };
+        let receivers = batch.calls().iter().map(CopyCall::receiver).collect();
+        self.0.push_back(SentBatch { receivers, outcomes, bytes });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -25,16 +37,16 @@ impl InFlight {
 
     /// Whether the in-flight window is full.
     pub(crate) fn are_full(&self) -> bool {
-        self.0.iter().map(|(_, bytes)| bytes).sum::<usize>() >= BULK_WINDOW_BYTES
+        self.0.iter().map(|sent| sent.bytes).sum::<usize>() >= BULK_WINDOW_BYTES
     }
 
     /// Removes the calls that have ended. Returns the receiver and the outcome of each.
     pub(crate) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, CallOutcome)> {
         let mut ended = Vec::new();
-        while self.0.front().is_some_and(|(sent, _)| sent.completion.is_over(waker)) {
-            let Some((sent, _)) = self.0.pop_front() else { break };
-            for (call, to) in sent.receivers() {
-                ended.push((to, sent.completion.take(call).unwrap_or(CallOutcome::Lost)));
+        while self.0.front().is_some_and(|sent| sent.outcomes.is_over(waker)) {
+            let Some(sent) = self.0.pop_front() else { break };
+            for (call, to) in (0..).zip(sent.receivers) {
+                ended.push((to, sent.outcomes.take(call).unwrap_or(CallOutcome::Lost)));
             }
         }
         ended

@@ -250,10 +250,9 @@ impl Pass {
 
     fn take_verdicts(&mut self, list: &SentList) {
         self.ahead_bytes -= list.entries.iter().map(|entry| entry.bytes).sum::<usize>();
-        let Some(answer) =
-            list.answer.take_answer().filter(|answer| answer.len() == list.entries.len())
-        else {
-            return self.worsen_outcome(list.to, TransferOutcome::Lost);
+        let answer = match list.answer.take(0) {
+            Some(CallOutcome::Answered(answer)) if answer.len() == list.entries.len() => answer,
+            _ => return self.worsen_outcome(list.to, TransferOutcome::Lost),
         };
         for (&entry, _) in
             list.entries.iter().zip(&*answer).filter(|&(_, &is_wanted)| is_wanted == 1)
@@ -332,13 +331,9 @@ impl Pass {
         let sequence = worker.epoch_sequence();
         let mut total_bytes = 0;
         for batch in self.take_wanted(worker, now).into_values().filter(|batch| !batch.is_empty()) {
-            let bytes = batch.bytes();
             self.repairs.transfers.count(batch.calls());
-            let sent = worker.send_copies(&batch, sequence, now);
-            // This registers the waker. If the call is already over, it could not be sent.
-            let is_over = sent.completion.is_over(waker);
-            self.sent.push(sent, if is_over { 0 } else { bytes });
-            total_bytes += bytes;
+            self.sent.push(&batch, worker.send_copies(&batch, sequence, now), waker);
+            total_bytes += batch.bytes();
         }
         total_bytes
     }

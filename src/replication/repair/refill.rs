@@ -4,21 +4,23 @@
 //! item is still being read, the next report leads to the next request.
 
 use crate::authority::Primary;
-use crate::copies::batch::{CopyBatch, CopyContent, SentCopies};
+use crate::copies::batch::{CopyBatch, CopyContent};
 use crate::worker::Worker;
+use ringcached_calls::Completion;
 use ringcached_namespace::Copies;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The refills that this node has in flight. They share a link with leases and ring changes, so each
 /// replica gets one batch at a time.
 #[derive(Debug, Default)]
-pub(crate) struct Refills(BTreeMap<NodeId, SentCopies>);
+pub(crate) struct Refills(BTreeMap<NodeId, Arc<Completion>>);
 
 impl Refills {
     /// Sends a replica as many of these items as fit into a batch.
     pub(crate) fn send(&mut self, worker: &Worker, to: NodeId, hashes: &[KeyHash]) {
-        self.0.retain(|_, sent| !sent.completion.is_complete());
+        self.0.retain(|_, sent| !sent.is_complete());
         if self.0.contains_key(&to) || !worker.router().executes(to) {
             return;
         }

@@ -3,10 +3,11 @@
 
 use super::change::{Replaced, change_of};
 use crate::copies::WrittenItem;
-use crate::copies::batch::{CopiedWrite, CopyBatch, SentCopies};
+use crate::copies::batch::{CopiedWrite, CopyBatch};
+use crate::copies::sender::CopySender;
+use crate::copies::wait::{SentCopies, WaitSet};
 use crate::receipts::{CopiedReceipts, Decision};
 use crate::worker::Worker;
-use ringcached_calls::CallSet;
 use ringcached_cluster::{ClusterView, PlacedKey};
 use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
@@ -47,8 +48,8 @@ pub struct Executor<'a> {
 pub struct ExecutedRequest {
     /// What the client is told.
     pub response: Response,
-    /// The calls with its copies. They have to be acknowledged before the client is told anything.
-    pub copies: CallSet,
+    /// What has to happen before the client is told anything.
+    pub waits: WaitSet,
 }
 
 /// Only the primary may execute the request, because it would change the item. Nothing was changed.
@@ -124,8 +125,10 @@ impl<'a> Executor<'a> {
     #[inline(never)]
     fn send_copies(&mut self) -> Option<SentCopies> {
         let copies = self.copies.take().filter(|copies| !copies.is_empty())?;
-        let Worker { replicator, rpc, store, batch, .. } = self.worker;
-        Some(replicator.send(rpc, store, &copies, batch.sequence.get(), self.now()))
+        let Worker { replicator, rpc, store, batch, copy_memory, .. } = self.worker;
+        let sequence = batch.sequence.get();
+        let sender = CopySender { rpc, store, batch: &copies, sequence, now: self.now() };
+        Some(replicator.send(&sender, copy_memory))
     }
 
     /// Whether there is anything to send.
@@ -171,9 +174,9 @@ impl<'a> Executor<'a> {
         shared: Option<&SharedValue>,
         mut take_value: impl FnMut(&Response, &StoredItem<'_>),
     ) -> Result<ExecutedRequest, NotPrimary> {
-        let without_copies = |response| ExecutedRequest { response, copies: CallSet::default() };
+        let at_once = |response| ExecutedRequest { response, waits: WaitSet::default() };
         if role == Role::ReplicaRead {
-            return self.read_replica(request, &mut take_value).map(without_copies);
+            return self.read_replica(request, &mut take_value).map(at_once);
         }
         let mut response = Response::NOT_FOUND;
         let mut before = None;
@@ -198,7 +201,7 @@ impl<'a> Executor<'a> {
                 let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
                 let is_hit = self.store().read(request.key, self.now(), mode, answer).is_some();
                 if before.is_none() && (is_hit || reads_only(get, None, self.now())) {
-                    return Ok(without_copies(response));
+                    return Ok(at_once(response));
                 }
             }
             _ if request.wanted.old_ttl => before = self.peek(request.key).map(|(meta, _)| meta),
@@ -220,16 +223,16 @@ impl<'a> Executor<'a> {
                 }
             }
         });
-        let copies = if response.outcome == Outcome::NoRoom {
+        let waits = if response.outcome == Outcome::NoRoom {
             self.delete_if_outdated(request, placed)
         } else {
             self.end_request()
         };
-        Ok(ExecutedRequest { response, copies })
+        Ok(ExecutedRequest { response, waits })
     }
 
     #[inline]
-    fn end_request(&mut self) -> CallSet {
+    fn end_request(&mut self) -> WaitSet {
         self.copies.as_mut().map(CopyBatch::end_request).unwrap_or_default()
     }
 
@@ -351,13 +354,13 @@ impl<'a> Executor<'a> {
     }
 
     /// Deletes the item that a write would have replaced, if its new value cannot be stored. Returns
-    /// the calls that the reply has to wait for.
+    /// what the reply has to wait for.
     #[cold]
     pub(super) fn delete_if_outdated(
         &mut self,
         request: &Request<'_>,
         placed: Option<&PlacedKey>,
-    ) -> CallSet {
+    ) -> WaitSet {
         let delete = &Op::Delete(Delete::default());
         self.has_left_old_item = request.op.outdates_item()
             && self

@@ -8,7 +8,9 @@ mod sampling;
 
 use crate::authority::{Authority, RequestAge};
 use crate::copies::Replicator;
-use crate::copies::batch::{CopyBatch, SentCopies};
+use crate::copies::batch::CopyBatch;
+use crate::copies::memory::CopyMemory;
+use crate::copies::sender::CopySender;
 use crate::copies::trust::Trust;
 use crate::mirrors::Mirrors;
 use crate::mirrors::hot::HotMirrors;
@@ -45,6 +47,7 @@ pub struct Worker {
     number: usize,
     router: Rc<Router>,
     rpc: Rpc,
+    copy_memory: CopyMemory,
     store: WorkerStore,
     hot_mirrors: HotMirrors,
     mirrors: Arc<Mirrors>,
@@ -66,7 +69,8 @@ pub struct Worker {
     removals: Arc<PendingRemovals>,
 
     // The parts that hear of what it has done.
-    replicator: Replicator,
+    /// Its calls share this, so each worker has its own count of references.
+    replicator: Arc<Replicator>,
     remotes: Arc<Remotes>,
     watch: Arc<Watchers>,
     stats: Arc<RequestStats>,
@@ -101,6 +105,7 @@ impl Worker {
                 &parts.buffers,
                 config.deadline_ms,
             ),
+            copy_memory: CopyMemory::default(),
             store: WorkerStore::new(&parts.store, number),
             hot_mirrors: HotMirrors::new(&parts.mirrors),
             mirrors: Arc::clone(&parts.mirrors),
@@ -117,7 +122,7 @@ impl Worker {
             heartbeats: Arc::clone(&parts.telemetry.heartbeats),
             receipts: Arc::clone(&parts.receipts),
             removals: Arc::clone(&parts.removals),
-            replicator: parts.replicator.clone(),
+            replicator: Arc::new(parts.replicator.clone()),
             remotes: Arc::clone(&parts.remotes),
             watch: Arc::clone(&parts.telemetry.watch),
             stats: Arc::clone(&parts.telemetry.stats),
@@ -194,6 +199,12 @@ impl Worker {
     #[inline]
     pub fn rpc(&self) -> &Rpc {
         &self.rpc
+    }
+
+    /// The memory of this thread's copies in flight.
+    #[inline]
+    pub fn copy_memory(&self) -> &CopyMemory {
+        &self.copy_memory
     }
 
     /// This thread's access to the store.
@@ -297,13 +308,14 @@ impl Worker {
         move |hash, item| is_withheld(self.store.replica().slot(hash)) && !item.is_tombstone()
     }
 
+    /// Sends items that no write waits for. The outcomes are in the order of the batch's calls.
     pub(crate) fn send_copies(
         &self,
         batch: &CopyBatch,
         sequence: u64,
         now: Timestamp,
-    ) -> SentCopies {
-        self.replicator.send(&self.rpc, &self.store, batch, sequence, now)
+    ) -> Arc<Completion> {
+        CopySender { rpc: &self.rpc, store: &self.store, batch, sequence, now }.send_all()
     }
 
     /// Which owners are meant to keep an item.

@@ -2,11 +2,11 @@
 //! batch had to wait, so this node's right to execute them is checked again.
 
 use crate::authority::Primary;
-use crate::copies::batch::{Confirmation, SentCopies};
+use crate::copies::wait::{Confirmation, SentCopies, WaitSet};
 use crate::receipts::Decision;
 use crate::worker::Worker;
 use crate::worker::executor::{ExecutedRequest, Executor};
-use ringcached_calls::{CallSet, Peers, Replies};
+use ringcached_calls::{Peers, Replies};
 use ringcached_cluster::PlacedKey;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{
@@ -37,7 +37,7 @@ pub struct ReplyBuilder<'a> {
 #[derive(Clone, Copy, Debug)]
 struct AwaitedCopies {
     position: usize,
-    calls: CallSet,
+    waits: WaitSet,
     /// Whether the request has a tag, and so can be sent again.
     may_retry: bool,
     /// Whether it is enough for an owner to drop the older value.
@@ -174,7 +174,7 @@ impl<'a> ReplyBuilder<'a> {
     /// The length of the value that a write would send to the replicas, if there is no room for that.
     #[inline]
     fn excess_copy_len(&self, request: &Request<'_>) -> Option<usize> {
-        let memory = self.worker.rpc.copy_memory();
+        let memory = self.worker.copy_memory();
         if !memory.is_backed_up() || request.reads() {
             return None;
         }
@@ -233,9 +233,9 @@ impl<'a> ReplyBuilder<'a> {
         // The other node may allow larger items than this one.
         if Store::item_bytes(request.key.key, value.len()) > store.item_bytes_max() {
             self.executor.begin_tagged(tag);
-            let copies = self.executor.delete_if_outdated(request, Some(placed));
+            let waits = self.executor.delete_if_outdated(request, Some(placed));
             self.executor.end_tagged();
-            self.await_copies(position, request, None, copies);
+            self.await_copies(position, request, None, waits);
             return Reply::Failed(Failure::TooLarge);
         }
         // The store would copy a large value under its lock.
@@ -253,7 +253,7 @@ impl<'a> ReplyBuilder<'a> {
         self.executor.begin_tagged(tag);
         let executed = self.executor.execute(self.role, request, Some(placed), shared, take_value);
         let decision = self.executor.end_tagged();
-        let Ok(ExecutedRequest { mut response, copies }) = executed else { return Reply::Refused };
+        let Ok(ExecutedRequest { mut response, waits }) = executed else { return Reply::Refused };
         match decision {
             Decision::Execute | Decision::Spare => {}
             Decision::Replay(_, version) => describe_as_written(&mut response, request, version),
@@ -269,7 +269,7 @@ impl<'a> ReplyBuilder<'a> {
         if response.outcome == Outcome::NoRoom && self.executor.has_left_old_item() {
             return Reply::Failed(Failure::NoMemory);
         }
-        self.await_copies(position, request, tag, copies);
+        self.await_copies(position, request, tag, waits);
         Reply::Done(response, response.has_value(request.wanted).then_some(()))
     }
 
@@ -278,13 +278,13 @@ impl<'a> ReplyBuilder<'a> {
         position: usize,
         request: &Request<'_>,
         tag: Option<WriteTag>,
-        calls: CallSet,
+        waits: WaitSet,
     ) {
-        if !calls.is_empty() {
+        if !waits.is_empty() {
             let only_deletes = matches!(request.op, Op::Delete(_));
             self.awaited.push(AwaitedCopies {
                 position,
-                calls,
+                waits,
                 may_retry: tag.is_some(),
                 only_deletes,
             });
@@ -342,8 +342,8 @@ impl<'a> ReplyBuilder<'a> {
                 }
                 hit = Some(reply);
             });
-        let Ok(ExecutedRequest { response, copies }) = executed else { return Reply::Refused };
-        self.await_copies(position, request, None, copies);
+        let Ok(ExecutedRequest { response, waits }) = executed else { return Reply::Refused };
+        self.await_copies(position, request, None, waits);
         hit.unwrap_or(Reply::Done(response, None))
     }
 }
@@ -392,14 +392,14 @@ impl PendingReplies {
 
     /// Whether all copies have been answered or given up on. If not, `waker` is woken then.
     pub fn is_over(&self, waker: &Waker) -> bool {
-        self.copies.as_ref().is_none_or(|copies| copies.completion.is_over(waker))
+        self.copies.as_ref().is_none_or(|copies| copies.is_over(waker))
     }
 
     /// The final replies. A write is only done once all live owners have acknowledged it.
     pub fn into_replies(mut self, peers: &Peers) -> Replies {
         let Some(copies) = &self.copies else { return self.replies };
-        for AwaitedCopies { position, calls, may_retry, only_deletes } in self.awaited {
-            let reply = match copies.confirmation(calls, peers) {
+        for AwaitedCopies { position, waits, may_retry, only_deletes } in self.awaited {
+            let reply = match copies.confirmation(waits, peers) {
                 confirmation if confirmation.suffices(only_deletes) => continue,
                 Confirmation::Missing if may_retry => Reply::Unconfirmed,
                 _ => Reply::Failed(Failure::Unacknowledged),

@@ -1,0 +1,200 @@
+//! What a write waits for before it is acknowledged, and how that has ended.
+
+use ringcached_calls::{Completion, Peers};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// Something that has to happen before a write is acknowledged. The writes of a batch share these.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteWait {
+    /// This owner stores its copy. If it is declared down first, the key is journaled and then its read
+    /// lease ends.
+    Replica(NodeId),
+    /// This node drops its mirror, or else its lease ends.
+    Mirror(NodeId),
+    /// The key is in the journal, because an absent node may have an older value.
+    Journal,
+    /// The read lease of this owner ends. It is down, and so gets no copy.
+    ReadLease(NodeId),
+}
+
+impl WriteWait {
+    fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Replica(node) | Self::Mirror(node) | Self::ReadLease(node) => Some(node),
+            Self::Journal => None,
+        }
+    }
+}
+
+/// How a wait has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WaitOutcome {
+    Met,
+    /// The node hasn't heard of the write, but no longer answers reads from what it has.
+    LeaseOver,
+    /// The owner had no room for the copy, and has dropped the older value instead.
+    NoRoom,
+    Failed,
+}
+
+/// The means to end one wait, from any thread. Only the first outcome counts.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingWait {
+    outcomes: Arc<Completion<WaitOutcome>>,
+    number: u16,
+}
+
+impl PendingWait {
+    pub(crate) fn end(self, outcome: WaitOutcome) {
+        self.outcomes.answer(self.number, outcome);
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.outcomes.outcome(self.number).is_some()
+    }
+}
+
+/// Those of a batch's waits that concern one write. The last bit stands for all further waits, of which
+/// only a batch with mirrors on many nodes has any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WaitSet(u64);
+
+impl WaitSet {
+    pub(crate) fn add(&mut self, number: usize) {
+        self.0 |= Self::bit(number);
+    }
+
+    fn has(self, number: u16) -> bool {
+        self.0 & Self::bit(number.into()) != 0
+    }
+
+    fn bit(number: usize) -> u64 {
+        1 << number.min(u64::BITS as usize - 1)
+    }
+
+    /// Whether the write may be acknowledged at once.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+}
+
+/// Whether all live owners have a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Confirmation {
+    /// They do.
+    Complete,
+    /// One had no room for it, and has dropped the older value instead.
+    NoRoom,
+    /// One has not said so, but may if it gets another copy.
+    Missing,
+    /// One has had no link for so long that it is no use to wait.
+    Unreachable,
+}
+
+impl Confirmation {
+    /// Whether a write may be acknowledged. One that `only_deletes` needs no room.
+    #[inline]
+    #[must_use]
+    pub fn suffices(self, only_deletes: bool) -> bool {
+        self == Self::Complete || self == Self::NoRoom && only_deletes
+    }
+}
+
+/// A batch of copies in flight, with all that its writes wait for.
+#[derive(Debug)]
+pub struct SentCopies {
+    waits: SmallVec<[WriteWait; 2]>,
+    outcomes: Arc<Completion<WaitOutcome>>,
+    /// When they were sent.
+    pub at: Timestamp,
+    bytes: usize,
+}
+
+impl SentCopies {
+    pub(crate) fn new(waits: &[WriteWait], bytes: usize, now: Timestamp) -> Self {
+        let outcomes = Arc::new(Completion::for_all(waits.len()));
+        Self { waits: SmallVec::from_slice(waits), outcomes, at: now, bytes }
+    }
+
+    /// Each wait, with the means to end it.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (WriteWait, PendingWait)> {
+        self.numbered().map(|(number, wait)| {
+            (wait, PendingWait { outcomes: Arc::clone(&self.outcomes), number })
+        })
+    }
+
+    fn numbered(&self) -> impl Iterator<Item = (u16, WriteWait)> {
+        (0..).zip(self.waits.iter().copied())
+    }
+
+    /// Whether all waits have ended. If not, `waker` is woken then.
+    #[inline]
+    #[must_use]
+    pub fn is_over(&self, waker: &Waker) -> bool {
+        self.outcomes.is_over(waker)
+    }
+
+    /// The bytes that the links hold until the copies are sent.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// How far the write with these waits has got.
+    #[inline]
+    #[must_use]
+    pub fn confirmation(&self, waits: WaitSet, peers: &Peers) -> Confirmation {
+        let own = self.numbered().filter(|&(number, _)| waits.has(number));
+        let confirmations = own.map(|(number, wait)| match self.outcomes.outcome(number) {
+            Some(WaitOutcome::Met | WaitOutcome::LeaseOver) => Confirmation::Complete,
+            Some(WaitOutcome::NoRoom) => Confirmation::NoRoom,
+            _ if wait.node().is_some_and(|node| peers.is_unreachable(node)) => {
+                Confirmation::Unreachable
+            }
+            Some(WaitOutcome::Failed) | None => Confirmation::Missing,
+        });
+        confirmations.fold(Confirmation::Complete, Ord::max)
+    }
+
+    /// The owners that lack these copies, because they are down.
+    pub(crate) fn left_out(&self) -> Vec<NodeId> {
+        let is_left_out = |&(number, wait): &(u16, WriteWait)| {
+            matches!(wait, WriteWait::Replica(_) | WriteWait::ReadLease(_))
+                && self.outcomes.outcome(number) == Some(WaitOutcome::LeaseOver)
+        };
+        self.numbered().filter(is_left_out).filter_map(|(_, wait)| wait.node()).collect()
+    }
+
+    /// A node that is still awaited, or else the one that was awaited longest. None if that was the journal.
+    #[must_use]
+    pub fn slowest_receiver(&self) -> Option<NodeId> {
+        let open = self.numbered().find(|&(number, _)| self.outcomes.outcome(number).is_none());
+        let number = open.map(|(number, _)| number).or_else(|| self.outcomes.last_ended())?;
+        self.waits[usize::from(number)].node()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_needs_only_its_own_waits_and_all_that_share_the_last_bit() {
+        let peers = Peers::new(1, &Arc::default());
+        let waits: Vec<_> = (0..70).map(|node| WriteWait::Mirror(NodeId(node))).collect();
+        let sent = SentCopies::new(&waits, 0, Timestamp::default());
+        sent.pending().take(69).for_each(|(_, wait)| wait.end(WaitOutcome::Met));
+        let is_complete = |number| {
+            let mut waits = WaitSet::default();
+            waits.add(number);
+            sent.confirmation(waits, &peers) == Confirmation::Complete
+        };
+        assert_eq!([0, 62, 63, 69].map(is_complete), [true, true, false, false]);
+    }
+}
