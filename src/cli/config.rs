@@ -1,10 +1,11 @@
 //! `config`: shows and checks the options of a node.
 
 use super::getopt::CommandLine;
+use super::help;
 use super::operator::{self, AdminArgs};
 use super::options;
-use super::{Arguments, help, node_options, serve};
-use clap::{Arg, ArgAction, Command, CommandFactory, Subcommand};
+use super::serve::{self, ServeArgs};
+use clap::{Arg, ArgAction, Command, Subcommand};
 use ringcached_report::OptionReport;
 use ringcached_terminal::output::{self, Format, TableBuilder};
 use ringcached_terminal::{CliError, Exit};
@@ -42,26 +43,28 @@ pub(super) enum ConfigCommand {
     Example,
 }
 
-pub(super) fn run(command: &ConfigCommand) -> Result<Exit, CliError> {
+pub(super) fn run(command: &ConfigCommand, parser: &Command) -> Result<Exit, CliError> {
     match command {
         ConfigCommand::Show { running: true, admin, .. } => {
             print(&operator::running_options(admin)?)?;
         }
-        ConfigCommand::Show { admin, node, .. } => show(admin, node)?,
-        ConfigCommand::Check { file, admin } => check(&admin.clone().checking(file.clone()))?,
+        ConfigCommand::Show { admin, node, .. } => show(parser, admin, node)?,
+        ConfigCommand::Check { file, admin } => {
+            check(parser, &admin.clone().checking(file.clone()))?;
+        }
         ConfigCommand::Example => {
-            let text = example(&Arguments::command());
+            let text = example(parser);
             output::print(|out| out.write_all(text.as_bytes()))?;
         }
     }
     Ok(Exit::Ok)
 }
 
-fn show(admin: &AdminArgs, node: &[OsString]) -> Result<(), CliError> {
+fn show(parser: &Command, admin: &AdminArgs, node: &[OsString]) -> Result<(), CliError> {
     let arguments = [&admin.node_command_line()?, node].concat();
-    let CommandLine { arguments, warnings } = CommandLine::read(&Arguments::command(), arguments);
+    let CommandLine { arguments, warnings } = CommandLine::read(parser, arguments);
     warnings.iter().for_each(output::note);
-    let sources = node_options(&arguments)?.sources;
+    let sources = ServeArgs::read(parser, &arguments)?.sources;
     print(&[sources.options, sources.file.table_settings()].concat())
 }
 
@@ -77,13 +80,13 @@ fn print(options: &[OptionReport]) -> Result<(), CliError> {
     output::print(|out| table.write_aligned(out, Format::Table))
 }
 
-fn check(admin: &AdminArgs) -> Result<(), CliError> {
+fn check(parser: &Command, admin: &AdminArgs) -> Result<(), CliError> {
     let file = admin.config_path()?.ok_or_else(|| {
         CliError::usage("name the file to check, or use sudo for the one in /etc/ringcached")
     })?;
     let command_line = admin.node_command_line()?;
-    let args = node_options(&command_line)?;
-    serve::check(&args).map_err(|error| options::locate(&command_line, error))?;
+    let args = ServeArgs::read(parser, &command_line)?;
+    serve::check(&args).map_err(|error| options::locate(parser, &command_line, error))?;
     output::note(format_args!("{} is valid", file.display()));
     match operator::plan_change(admin, &serve::cluster_options(&args)?) {
         Ok(plan) => output::print(|out| writeln!(out, "{plan}")),

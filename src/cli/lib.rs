@@ -6,6 +6,7 @@
 mod config;
 mod config_file;
 mod demo;
+mod environment;
 mod getopt;
 mod hash_password;
 mod help;
@@ -19,6 +20,7 @@ mod secret_source;
 mod serve;
 mod terminal_mode;
 mod top;
+mod values;
 
 #[doc(hidden)]
 pub use serve::testing;
@@ -142,8 +144,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
         }
         Ok(Arguments { mut node, .. }) => {
             node.sources = sources;
-            serve::run(&node, &command_line).unwrap_or_else(|error| {
-                node_failed(&options::locate(&command_line.arguments, error))
+            serve::run(&node, &command_line, Arguments::command).unwrap_or_else(|error| {
+                node_failed(&options::locate(&parser, &command_line.arguments, error))
             })
         }
         Err(error) => output::usage(&suggest_copies(error)),
@@ -172,20 +174,11 @@ fn node_failed(error: &CliError) -> Exit {
     error.report()
 }
 
-/// The options of a node with this command line, with those from the environment and the config file.
-fn node_options(command_line: &[OsString]) -> Result<serve::ServeArgs, CliError> {
-    let (arguments, sources) = options::complete(&Arguments::command(), command_line.to_vec())?;
-    let refused = |error: clap::Error| CliError::usage(options::in_short(&error));
-    let Arguments { mut node, .. } = Arguments::try_parse_from(arguments).map_err(refused)?;
-    node.sources = sources;
-    Ok(node)
-}
-
 impl CliCommand {
     fn run(&self) -> Result<Exit, CliError> {
         match self {
             Self::Ring(args) => ring::run(args),
-            Self::Config(command) => config::run(command),
+            Self::Config(command) => config::run(command, &Arguments::command()),
             Self::Namespaces(args) => operator::namespaces(args),
             Self::Demo(args) => demo::run(args),
             Self::Proxy(args) => proxy::run(args).inspect_err(serve::report_failure),

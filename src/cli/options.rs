@@ -3,18 +3,15 @@
 //! Options from the environment and from the file are added to the command line. That way, each
 //! one is parsed and checked as if the user had typed it.
 
-use super::Arguments;
 use crate::config_file::{ConfigEntry, ConfigFile, Mistake, TABLES, nearest};
+use crate::environment::{VARIABLE_PREFIX, named_path, variable, variable_name};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{env, fmt};
-
-/// `RINGCACHED_MEMORY` sets `--memory`, and so on.
-pub(super) const VARIABLE_PREFIX: &str = "RINGCACHED_";
 
 /// Variables with this prefix that are no options: those of other commands, and the secret itself.
 const OTHER_VARIABLES: [&str; 3] = ["PASSWORD", "SECRET", "SERVER"];
@@ -62,11 +59,6 @@ pub(crate) struct OptionSources {
     pub(crate) file: ConfigFile,
 }
 
-/// Whether a node has an option with this long name.
-pub(super) fn exists(name: &str) -> bool {
-    configurable(&Arguments::command()).any(|(_, option)| option == name)
-}
-
 /// The options that a file can set.
 pub(super) fn configurable(command: &Command) -> impl Iterator<Item = (&Arg, &str)> {
     let all = command.get_arguments().filter_map(|arg| Some((arg, arg.get_long()?)));
@@ -84,7 +76,7 @@ pub(super) fn complete(
     let Some(matches) = matches.ok().filter(|matches| matches.subcommand().is_none()) else {
         return Ok((arguments, OptionSources::default()));
     };
-    let file = open_file(&matches)?;
+    let file = open_file(command, &matches)?;
     let options = all(command, &matches, &file)?;
     let added = options.iter().filter(|option| option.is_added());
     arguments.splice(1..1, added.flat_map(NodeOption::to_arguments).map(OsString::from));
@@ -92,10 +84,11 @@ pub(super) fn complete(
     Ok((arguments, OptionSources { options, file }))
 }
 
-fn open_file(matches: &ArgMatches) -> Result<ConfigFile, CliError> {
+fn open_file(command: &Command, matches: &ArgMatches) -> Result<ConfigFile, CliError> {
     let named = matches.get_one::<PathBuf>(FILE_OPTION);
     let path = named_path(FILE_OPTION, named.map(PathBuf::as_path))?;
-    Ok(path.map(|path| ConfigFile::open(&path)).transpose()?.unwrap_or_default())
+    let file = path.map(|path| ConfigFile::open(&path)).transpose()?.unwrap_or_default();
+    Ok(file.with_options(configurable(command).map(|(_, name)| name)))
 }
 
 fn refuse_unknown(command: &Command, root: &ConfigEntry) -> Result<(), Mistake> {
@@ -150,14 +143,13 @@ pub(super) fn in_short(error: &clap::Error) -> String {
 
 /// Replaces the flag at the beginning of an error, such as `-t`, if this command line takes the option
 /// from a variable or a file: the error then names that place, and the option as it is written there.
-pub(super) fn locate(command_line: &[OsString], error: CliError) -> CliError {
-    let command = Arguments::command();
+pub(super) fn locate(command: &Command, command_line: &[OsString], error: CliError) -> CliError {
     let text = error.to_string();
     let end = text.find([':', ' ']).unwrap_or(text.len());
     let (flag, why) = text.split_at(end);
     let matches = command.clone().try_get_matches_from(command_line).ok();
     let options = matches
-        .and_then(|matches| all(&command, &matches, &open_file(&matches).ok()?).ok())
+        .and_then(|matches| all(command, &matches, &open_file(command, &matches).ok()?).ok())
         .unwrap_or_default();
     let names = |option: &&NodeOption<'_>| {
         let short = option.arg.get_short().map(|short| format!("-{short}"));
@@ -172,31 +164,9 @@ pub(super) fn locate(command_line: &[OsString], error: CliError) -> CliError {
     }
 }
 
-/// The environment variable of an option, and its value. An empty one counts as not set.
-pub(super) fn variable(option: &str) -> Result<Option<(String, String)>, CliError> {
-    let name = format!("{VARIABLE_PREFIX}{}", variable_name(option));
-    match env::var(&name) {
-        Ok(value) if value.trim().is_empty() || is_of_kubernetes(&value) => Ok(None),
-        Ok(value) => Ok(Some((name, value.trim().to_owned()))),
-        Err(env::VarError::NotPresent) => Ok(None),
-        Err(why) => Err(CliError::usage(format!("{name}: {why}"))),
-    }
-}
-
-/// The path that an option has on the command line, or else in its environment variable.
-pub(super) fn named_path(option: &str, flag: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
-    Ok(flag.map(Path::to_owned).or(variable(option)?.map(|(_, path)| path.into())))
-}
-
-/// Kubernetes sets `RINGCACHED_PORT` to an address if a service has this name.
-fn is_of_kubernetes(value: &str) -> bool {
-    ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme))
-}
-
 /// Warnings about variables that look like options of a node, but set none.
-pub(super) fn unknown_variables() -> Vec<String> {
-    let command = Arguments::command();
-    let options = configurable(&command).map(|(_, name)| name).chain([FILE_OPTION]);
+pub(super) fn unknown_variables(sources: &OptionSources) -> Vec<String> {
+    let options = sources.options.iter().map(|option| option.name.as_str()).chain([FILE_OPTION]);
     let options: Vec<String> = options.map(variable_name).collect();
     let warning = |variable: OsString| {
         let variable = variable.to_str()?;
@@ -214,11 +184,6 @@ pub(super) fn unknown_variables() -> Vec<String> {
         Some(format!("warning: {variable} is not an option; {advice}"))
     };
     env::vars_os().filter_map(|(variable, _)| warning(variable)).collect()
-}
-
-/// The name of an option in the environment, after the prefix.
-fn variable_name(option: &str) -> String {
-    option.to_uppercase().replace('-', "_")
 }
 
 impl<'a> NodeOption<'a> {

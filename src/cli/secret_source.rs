@@ -1,6 +1,6 @@
 //! Finds the cluster's secret and passwords, for a node and for the commands that talk to one.
 
-use crate::options;
+use crate::environment;
 use ringcached_credentials::{Keyring, KeyringText};
 use ringcached_node::CREDENTIALS_BYTES_MAX;
 use ringcached_terminal::CliError;
@@ -15,7 +15,7 @@ pub(crate) const SECRET_VARIABLE: &str = "RINGCACHED_SECRET";
 /// The file with the cluster's secret: the one that was named, or the one in the environment, so that
 /// commands in a node's container need no option.
 pub(crate) fn secret_file(named: Option<&Path>) -> Result<Option<PathBuf>, CliError> {
-    options::named_path("secret-file", named)
+    environment::named_path("secret-file", named)
 }
 
 /// The cluster's secret, from the file or the environment.

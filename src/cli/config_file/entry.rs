@@ -32,6 +32,7 @@ enum EntryContent {
 pub(crate) struct Mistake {
     start: usize,
     why: String,
+    unknown_setting: Option<Box<str>>,
 }
 
 impl ConfigEntry {
@@ -39,6 +40,7 @@ impl ConfigEntry {
         let table = DeTable::parse(text).map_err(|error| Mistake {
             start: error.span().unwrap_or_default().start,
             why: error.message().replace(BARE_ADDRESS, "string values must be quoted"),
+            unknown_setting: None,
         })?;
         Ok(Self { content: EntryContent::of_table(table.get_ref(), text), ..Self::default() })
     }
@@ -66,7 +68,7 @@ impl ConfigEntry {
     }
 
     pub(crate) fn mistake(&self, why: impl fmt::Display) -> Mistake {
-        Mistake { start: self.start, why: why.to_string() }
+        Mistake { start: self.start, why: why.to_string(), unknown_setting: None }
     }
 
     pub(crate) fn text(&self) -> Result<&str, Mistake> {
@@ -148,13 +150,12 @@ impl ConfigEntry {
             return Ok(());
         };
         let name = unknown.name();
-        Err(unknown.mistake(if unknown.table().is_ok() {
-            format!("`{}.{name}`: a name with dots needs quotes", self.name)
-        } else if crate::options::exists(name) {
-            format!("`{name}` is an option of the node, so it goes above the first table")
-        } else {
-            no_such("setting", name, known)
-        }))
+        if unknown.table().is_ok() {
+            let why = format!("`{}.{name}`: a name with dots needs quotes", self.name);
+            return Err(unknown.mistake(why));
+        }
+        let mistake = unknown.mistake(no_such("setting", name, known));
+        Err(Mistake { unknown_setting: Some(name.into()), ..mistake })
     }
 
     /// The values in and below this entry, with their dotted names.
@@ -183,6 +184,11 @@ impl EntryContent {
 }
 
 impl Mistake {
+    /// The name of a setting that its table doesn't allow, if that is the mistake.
+    pub(super) fn unknown_setting(&self) -> Option<&str> {
+        self.unknown_setting.as_deref()
+    }
+
     pub(super) fn start(&self) -> usize {
         self.start
     }

@@ -28,6 +28,8 @@ pub(crate) struct ConfigFile {
     root: ConfigEntry,
     /// Whether every user of the machine can read it.
     is_public: bool,
+    /// The options of a node, which are easily put into a table by mistake.
+    options: Vec<Box<str>>,
 }
 
 impl ConfigFile {
@@ -49,6 +51,11 @@ impl ConfigFile {
         let root =
             ConfigEntry::parse_document(&file.text).map_err(|mistake| file.explain(&mistake))?;
         Ok(Self { root, ..file })
+    }
+
+    /// Lets errors point out that one of these options has ended up in a table.
+    pub(crate) fn with_options<'a>(self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        Self { options: names.into_iter().map(Box::from).collect(), ..self }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -88,7 +95,13 @@ impl ConfigFile {
 
     /// An error that names the line of a mistake. It doesn't quote the line, because any line may have a secret.
     pub(crate) fn explain(&self, mistake: &Mistake) -> CliError {
-        CliError::usage(format!("{}:{}: {mistake}", self.path, self.line_number(mistake.start())))
+        let why = match mistake.unknown_setting() {
+            Some(name) if self.options.iter().any(|option| **option == *name) => {
+                format!("`{name}` is an option of the node, so it goes above the first table")
+            }
+            _ => mistake.to_string(),
+        };
+        CliError::usage(format!("{}:{}: {why}", self.path, self.line_number(mistake.start())))
     }
 
     fn line_number(&self, byte: usize) -> usize {

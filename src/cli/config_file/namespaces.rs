@@ -146,7 +146,8 @@ mod tests {
     const A: &str = "[namespaces.a]\nprefix = 'a:'\n";
 
     fn namespaces(usual: &str, text: &str) -> Result<(String, u8), CliError> {
-        let (list, owners) = read(&ConfigFile::of_text(text)?, usual.parse().unwrap(), 64 << 20)?;
+        let file = ConfigFile::of_text(text)?.with_options(["memory"]);
+        let (list, owners) = read(&file, usual.parse().unwrap(), 64 << 20)?;
         Ok((list.to_string(), owners))
     }
 

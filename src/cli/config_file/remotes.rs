@@ -2,7 +2,7 @@
 
 use super::entry::no_such;
 use super::{ConfigEntry, ConfigFile, Mistake, namespaces};
-use crate::operator::server_address;
+use crate::values::server_address;
 use ringcached_client::ClientBuilder;
 use ringcached_credentials::ClientFiles;
 use ringcached_namespace::NamespaceList;

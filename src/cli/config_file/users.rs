@@ -4,7 +4,7 @@
 
 use super::entry::no_such;
 use super::{ConfigEntry, ConfigFile, Mistake, namespaces};
-use crate::serve::rate;
+use crate::values::rate;
 use ringcached_namespace::NamespaceList;
 use ringcached_node::{
     CommandGroup, CommandGroups, DEFAULT_USER, KeyPrefixes, Password, Rights, User,

@@ -1,6 +1,6 @@
 //! The processes of the demo: starts, kills and watches them. It knows nothing about their keys.
 
-use crate::options::VARIABLE_PREFIX;
+use crate::environment::VARIABLE_PREFIX;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use std::os::unix::process::{CommandExt, ExitStatusExt};

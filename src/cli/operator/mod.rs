@@ -53,8 +53,6 @@ use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use std::net::Ipv6Addr;
-use std::num::NonZeroU16;
 
 /// The options of commands that show what a node answers.
 #[derive(Clone, Debug, Args)]
@@ -65,24 +63,6 @@ pub(crate) struct ReportArgs {
     /// Output format
     #[arg(short, long, value_name = "FORMAT", default_value = "table")]
     output: Format,
-}
-
-/// Whether a text can be an address: a host name or IP address, and a port.
-fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| {
-        let unbracketed = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-        let is_host = match unbracketed {
-            Some(unbracketed) => unbracketed.parse::<Ipv6Addr>().is_ok(),
-            None => !host.is_empty() && !host.contains(|c: char| "/:[]@".contains(c) || c <= ' '),
-        };
-        is_host && port.parse::<NonZeroU16>().is_ok()
-    })
-}
-
-/// Checks the address of a server for clients.
-pub(super) fn server_address(text: &str) -> Result<String, String> {
-    let wrong = || "expected HOST:PORT, such as cache-1:11211".to_owned();
-    is_address(text).then(|| text.to_owned()).ok_or_else(wrong)
 }
 
 /// A client of a node's admin port.

@@ -1,11 +1,13 @@
 //! Which node a command asks, and with which secret. On a node's own machine, its config file says both.
 
 use super::access::NodeAccess;
+use super::discovery;
 use super::http::AdminCredentials;
-use super::{discovery, is_address};
 use crate::config_file::ConfigFile;
-use crate::options::{self, FILE_OPTION};
+use crate::environment;
+use crate::options::FILE_OPTION;
 use crate::secret_source;
+use crate::values::is_address;
 use clap::Args;
 use ringcached_admin::{ADMIN_PORT, AdminTokens, TokenScope};
 use ringcached_credentials::{ClientFiles, Keyring};
@@ -90,7 +92,7 @@ impl AdminArgs {
     /// The address that the user named, or else that of the node on this machine.
     pub(super) fn address(&self) -> Result<String, CliError> {
         let flag = self.server.clone().map(|named| ("--server".to_owned(), named));
-        let Some((source, named)) = flag.or(options::variable("server")?) else {
+        let Some((source, named)) = flag.or(environment::variable("server")?) else {
             return self.files.admin_address().map(|address| address.to_string());
         };
         let mut readings = [named.clone(), format!("{named}:{ADMIN_PORT}")].into_iter();
@@ -172,7 +174,7 @@ impl NodeFiles {
     }
 
     fn named_config(&self) -> Result<Option<PathBuf>, CliError> {
-        options::named_path(FILE_OPTION, self.config.as_deref())
+        environment::named_path(FILE_OPTION, self.config.as_deref())
     }
 
     fn config_path(&self) -> Result<Option<PathBuf>, CliError> {
@@ -188,7 +190,7 @@ impl NodeFiles {
     /// The first value of one of the node's options. A mistake in any other option must not keep an
     /// operator from the cluster.
     fn option(&self, name: &str) -> Result<Option<String>, CliError> {
-        if let Some((_, value)) = options::variable(name)? {
+        if let Some((_, value)) = environment::variable(name)? {
             return Ok(Some(value));
         }
         self.open()?.read(|root| {

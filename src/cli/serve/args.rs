@@ -1,22 +1,20 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
 use crate::config_file::namespaces::WantedCopies;
-use crate::options::OptionSources;
-use clap::{ArgAction, Args, ValueEnum};
+use crate::options::{self, OptionSources};
+use crate::values::rate;
+use clap::{ArgAction, Args, Command, FromArgMatches, ValueEnum};
 use ringcached_gossip::Seed;
 use ringcached_node::{
     Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit,
 };
-use ringcached_terminal::units;
+use ringcached_terminal::{CliError, units};
+use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
-
-/// Maximum requests per second of a rate limit. No node serves more, and a limit is counted in
-/// nanoseconds per request.
-const RATE_PER_S_MAX: u32 = 10_000_000;
 
 /// The heading of the options that most users never need.
 const ADVANCED: &str = "Advanced options";
@@ -423,13 +421,6 @@ fn megabytes(text: &str) -> Result<u64, String> {
     if is_plain { units::bytes(&format!("{text}m")) } else { units::bytes(text) }
 }
 
-pub(crate) fn rate(text: &str) -> Result<NonZeroU32, String> {
-    let wrong = || format!("expected a number of requests from 1 to {RATE_PER_S_MAX}");
-    let requests = units::count(text).map_err(|_| wrong())?;
-    let requests = u32::try_from(requests).ok().filter(|&requests| requests <= RATE_PER_S_MAX);
-    requests.and_then(NonZeroU32::new).ok_or_else(wrong)
-}
-
 fn move_limit(text: &str) -> Result<TransferLimit, String> {
     match text {
         "auto" => Ok(TransferLimit::Auto),
@@ -473,6 +464,14 @@ fn deadline(text: &str) -> Result<Duration, String> {
 }
 
 impl ServeArgs {
+    /// The options of a node with this command line, with those from the environment and the config file.
+    pub(crate) fn read(parser: &Command, command_line: &[OsString]) -> Result<Self, CliError> {
+        let (arguments, sources) = options::complete(parser, command_line.to_vec())?;
+        let refused = |error: clap::Error| CliError::usage(options::in_short(&error));
+        let matches = parser.clone().try_get_matches_from(arguments).map_err(refused)?;
+        Ok(Self { sources, ..Self::from_arg_matches(&matches).map_err(refused)? })
+    }
+
     /// Whether clients have to log in.
     pub(super) fn has_users(&self) -> bool {
         let tables = self.sources.file.read(|root| root.sections("users"));

@@ -313,7 +313,7 @@ fn warnings(args: &ServeArgs, config: &ServerConfig) -> Vec<String> {
         .chain(without_login)
         .chain(memory_warning(args))
         .chain(flags)
-        .chain(unknown_variables())
+        .chain(unknown_variables(&args.sources))
         .collect()
 }
 

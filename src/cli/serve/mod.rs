@@ -17,7 +17,7 @@ mod signals;
 pub mod testing;
 mod users;
 
-pub(crate) use args::{ServeArgs, octal, rate};
+pub(crate) use args::{ServeArgs, octal};
 pub(crate) use config::cluster_options;
 pub(crate) use notify::{report_failure, send as notify};
 pub(crate) use process::{AnnounceFileDraft, allow_connections};
@@ -71,7 +71,11 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
 }
 
 /// Runs a node until it is stopped. Its command line is read again for a reload.
-pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, CliError> {
+pub(crate) fn run(
+    args: &ServeArgs,
+    command_line: &CommandLine,
+    parser: fn() -> clap::Command,
+) -> Result<Exit, CliError> {
     allocator::map_large_blocks();
     let ServePlan { mut config, admin, no_peers, secret_file, warnings, remarks } =
         ServePlan::new(args)?;
@@ -115,9 +119,9 @@ pub(crate) fn run(args: &ServeArgs, command_line: &CommandLine) -> Result<Exit, 
         on_sigterm: args.cluster.on_sigterm,
         grace: args.cluster.grace,
     });
-    let admin_address = door.as_ref().map(|(door, _)| door.address());
+    let admin = door.as_ref().map(|(door, _)| door.address());
     let reloader =
-        Arc::new(Reloader::new(command_line, args, config, secrets, &running, admin_address));
+        Arc::new(Reloader::new(command_line, parser, args, config, secrets, &running, admin));
     let admin =
         door.map(|(door, access)| Admin::start(door, panel, access, Arc::clone(&reloader) as _));
     // The admin port stays open until the node has ended, so that `drain --wait` learns the

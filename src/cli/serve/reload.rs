@@ -5,7 +5,8 @@ use super::secrets::Secrets;
 use super::{config, users};
 use crate::config_file::remotes;
 use crate::getopt::CommandLine;
-use crate::{node_options, options};
+use crate::options;
+use clap::Command;
 use ringcached_admin::Configuration;
 use ringcached_credentials::TlsFiles;
 use ringcached_namespace::DEFAULT_NAMESPACE;
@@ -26,6 +27,7 @@ use tracing::warn;
 pub(super) struct Reloader {
     /// The one that the node was started with.
     command_line: Vec<OsString>,
+    parser: fn() -> Command,
     applied: Mutex<AppliedOptions>,
     /// The values that the node has picked for itself, such as a free port.
     picked: Vec<(&'static str, Option<String>)>,
@@ -50,6 +52,7 @@ struct AppliedOptions {
 impl Reloader {
     pub(super) fn new(
         command_line: &CommandLine,
+        parser: fn() -> Command,
         args: &ServeArgs,
         config: ServerConfig,
         secrets: Secrets,
@@ -88,6 +91,7 @@ impl Reloader {
         ];
         Self {
             command_line: command_line.arguments.clone(),
+            parser,
             applied: Mutex::new(applied),
             picked,
             prefix_listeners: config.prefix_listeners,
@@ -102,8 +106,10 @@ impl Reloader {
     /// Reads everything again. If anything is wrong, nothing changes.
     pub(super) fn reload(&self) -> Result<ReloadReport, CliError> {
         let mut applied = self.applied.locked();
-        let args = node_options(&self.command_line)?;
-        self.apply(&args, &mut applied).map_err(|error| options::locate(&self.command_line, error))
+        let parser = (self.parser)();
+        let args = ServeArgs::read(&parser, &self.command_line)?;
+        self.apply(&args, &mut applied)
+            .map_err(|error| options::locate(&parser, &self.command_line, error))
     }
 
     fn apply(

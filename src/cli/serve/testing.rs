@@ -1,6 +1,8 @@
 //! Reads a config file without starting a node, for the fuzzer.
 
+use super::args::ServeArgs;
 use super::config::ServePlan;
+use clap::{Args, Command};
 use ringcached_node::Settings;
 use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
@@ -12,7 +14,8 @@ use std::path::Path;
 /// # Errors
 /// If a node would refuse the file, or might have to look up a host name in it.
 pub fn read_config(file: &Path) -> Result<(Settings, Vec<OptionReport>), CliError> {
-    let args = crate::node_options(&["ringcached".into(), "--config".into(), file.into()])?;
+    let parser = ServeArgs::augment_args(Command::new("ringcached"));
+    let args = ServeArgs::read(&parser, &["ringcached".into(), "--config".into(), file.into()])?;
     let tables = args.sources.file.table_settings();
     let ports = tables.iter().filter(|setting| setting.name.rsplit('.').next() == Some("port"));
     let of_namespaces = ports.flat_map(|port| &port.values).filter(|port| port.contains(':'));

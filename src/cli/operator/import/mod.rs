@@ -13,7 +13,7 @@ mod throttle;
 
 use super::access::SourceAccess;
 use super::items::ClientArgs;
-use super::server_address;
+use crate::values::server_address;
 use checkpoint::Checkpoint;
 use clap::Args;
 use copier::Copier;
