@@ -16,8 +16,8 @@ pub struct ClusterOverview {
     pub members: Members,
     /// The current phase of the ring change; `None` before the first ring is known.
     pub phase: Option<RingPhase>,
-    /// The ring epoch of that phase.
-    pub epoch: Option<u64>,
+    /// The revision of that phase.
+    pub revision: Option<u64>,
     /// The settings in force; `None` before the first ring is known.
     pub settings: Option<ClusterSettings>,
     /// Whether this node and the owners that are not down lack a majority.

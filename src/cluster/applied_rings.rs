@@ -29,10 +29,10 @@ impl AppliedRings {
         Self { rings, checked_plan: same_change.and_then(|known| known.checked_plan.clone()) }
     }
 
-    /// These rings as announced by another coordinator, in its epoch.
+    /// These rings as announced by another coordinator, with its ballot.
     #[must_use]
-    pub fn with_coordinator(self, coordinator_epoch: u64, coordinator: NodeId) -> Self {
-        Self { rings: RingState { coordinator_epoch, coordinator, ..self.rings }, ..self }
+    pub fn with_coordinator(self, ballot: u64, coordinator: NodeId) -> Self {
+        Self { rings: RingState { ballot, coordinator, ..self.rings }, ..self }
     }
 
     /// The rings and the phase of the change.

@@ -41,7 +41,7 @@ pub struct OwnerInput<'a> {
 
 impl RingState {
     /// This ring as the node `me` sends it to the others, or `None` if another node leads the
-    /// change. A new coordinator begins an epoch above `seen`, the last one that it has seen of
+    /// change. A new coordinator begins a ballot above `seen`, the last one that it has seen of
     /// others. So does a coordinator that was replaced for a while.
     #[must_use]
     pub fn led_by(
@@ -50,10 +50,10 @@ impl RingState {
         coordinator: Option<NodeId>,
         seen: Option<(u64, NodeId)>,
     ) -> Option<Self> {
-        let is_new = self.coordinator != me || seen > Some((self.coordinator_epoch, me));
+        let is_new = self.coordinator != me || seen > Some((self.ballot, me));
         (coordinator == Some(me)).then(|| {
             if is_new {
-                self.with_coordinator(me, seen.map_or(0, |(epoch, _)| epoch))
+                self.with_coordinator(me, seen.map_or(0, |(ballot, _)| ballot))
             } else {
                 self.clone()
             }
@@ -61,7 +61,7 @@ impl RingState {
     }
 
     /// The ring that a node applies after this one if another node refuses it and answers with
-    /// `theirs`. If the node is the coordinator, it continues from there, in an epoch above `seen`.
+    /// `theirs`. If the node is the coordinator, it continues from there, with a ballot above `seen`.
     #[must_use]
     pub fn corrected_by(
         &self,
@@ -78,8 +78,8 @@ impl RingState {
             return None;
         }
         let me = coordinator?;
-        let seen = seen.map_or(0, |(epoch, _)| epoch).max(self.coordinator_epoch);
-        (theirs.ring_epoch > self.ring_epoch).then(|| theirs.with_coordinator(me, seen))
+        let seen = seen.map_or(0, |(ballot, _)| ballot).max(self.ballot);
+        (theirs.revision > self.revision).then(|| theirs.with_coordinator(me, seen))
     }
 
     /// Whether the coordinator waits for a live node: one that owns slots, or has all data of those

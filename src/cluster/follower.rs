@@ -1,7 +1,7 @@
 //! How a node follows a ring change: which rings it accepts, when it applies them, and when it has
 //! finished a phase.
 
-use super::{EpochOrder, Members, NodeInfo, NodeState, RingPhase, RingState};
+use super::{Members, NodeInfo, NodeState, RevisionOrder, RingPhase, RingState};
 use ringcached_ring::NodeId;
 
 /// A node's answer to a ring that a coordinator sent.
@@ -104,11 +104,13 @@ impl RingAnswer {
         let splits =
             coordinator == Some(theirs.coordinator) && theirs.cluster.is_split_of(mine.cluster);
         let cluster = if splits { mine.cluster } else { theirs.cluster };
-        match mine.compare_epoch(&RingState { cluster, ..theirs.clone() }) {
-            EpochOrder::Older if !splits => Self::Refuse,
-            EpochOrder::Same if pending.is_none() && !splits => Self::Confirm,
-            EpochOrder::Same | EpochOrder::Next => Self::Follow { has_missed_phases: false },
-            EpochOrder::Older | EpochOrder::Diverged => Self::Follow { has_missed_phases: true },
+        match mine.compare_revision(&RingState { cluster, ..theirs.clone() }) {
+            RevisionOrder::Older if !splits => Self::Refuse,
+            RevisionOrder::Same if pending.is_none() && !splits => Self::Confirm,
+            RevisionOrder::Same | RevisionOrder::Next => Self::Follow { has_missed_phases: false },
+            RevisionOrder::Older | RevisionOrder::Diverged => {
+                Self::Follow { has_missed_phases: true }
+            }
         }
     }
 }
@@ -122,9 +124,9 @@ impl FollowerInput<'_> {
         }
         let includes_all = rings.includes_all_serving(self.me.node, self.members);
         let founds_second_cluster = self.applied.is_none() && self.is_cluster_known;
-        // A ring that this node took over from others has a greater epoch than its present one.
-        let epoch = self.applied.map_or(rings.coordinator_epoch, |mine| mine.coordinator_epoch);
-        let is_own = (rings.coordinator, rings.coordinator_epoch) == (self.me.node, epoch);
+        // A ring that this node took over from others has a greater ballot than its present one.
+        let ballot = self.applied.map_or(rings.ballot, |mine| mine.ballot);
+        let is_own = (rings.coordinator, rings.ballot) == (self.me.node, ballot);
         // No other node has received a ring that this node planned, so it can be planned again.
         if is_own && (founds_second_cluster || !includes_all) {
             return PendingStep::Discard;
@@ -203,7 +205,7 @@ mod tests {
             is_established: true,
             is_late: false,
             has_majority: coordinator == A,
-            has_sleepers: false,
+            has_quarantined: false,
         });
         next.unwrap()
     }

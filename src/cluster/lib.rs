@@ -49,7 +49,7 @@ pub use read_from::ReadFrom;
 pub use ring_build::{BuiltRings, PlannedPhase, RingBuild};
 pub use ring_tables::RingTables;
 pub use rings::{
-    ClusterId, CoordinatorInput, EpochOrder, Participant, RingPhase, RingState, RingVersion,
+    ClusterId, CoordinatorInput, Participant, RevisionOrder, RingPhase, RingState, RingVersion,
 };
 pub use roster::{Capability, Roster};
 pub use settings::ClusterSettings;

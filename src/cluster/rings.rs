@@ -28,10 +28,10 @@ use std::fmt;
 pub struct RingState {
     /// The cluster that the ring belongs to. When two clusters meet, the older one survives.
     pub cluster: ClusterId,
-    /// The ring epoch: the number of this phase, greater with each phase.
-    pub ring_epoch: u64,
-    /// The coordinator's epoch: greater each time that another node becomes the coordinator.
-    pub coordinator_epoch: u64,
+    /// The number of this phase, greater with each phase.
+    pub revision: u64,
+    /// The coordinator's ballot, as in Paxos: greater each time that another node becomes the coordinator.
+    pub ballot: u64,
     /// The coordinator.
     pub coordinator: NodeId,
     /// The current phase.
@@ -51,12 +51,12 @@ pub struct RingState {
 /// Identifies one phase of a ring change as one coordinator announced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RingVersion {
-    /// The coordinator's epoch.
-    pub coordinator_epoch: u64,
+    /// The coordinator's ballot.
+    pub ballot: u64,
     /// The coordinator.
     pub coordinator: NodeId,
-    /// The ring epoch.
-    pub ring_epoch: u64,
+    /// The revision.
+    pub revision: u64,
 }
 
 /// Identifies a cluster, and orders clusters by age.
@@ -135,7 +135,7 @@ pub struct Participant {
 
 /// How an announced ring change relates to the one that a node follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EpochOrder {
+pub enum RevisionOrder {
     /// Both ring changes are equal.
     Same,
     /// The announced phase is the next one, and the node may follow it at once.
@@ -163,7 +163,7 @@ pub struct CoordinatorInput {
     pub ended: BTreeSet<NodeId>,
     /// All live nodes of both rings have finished the current phase.
     pub is_acknowledged: bool,
-    /// All live nodes of both rings have applied some phase of this coordinator's epoch, so that
+    /// All live nodes of both rings have applied some phase of this coordinator's ballot, so that
     /// none follows an older coordinator.
     pub is_established: bool,
     /// No node has executed for the moving slots for too long.
@@ -171,7 +171,7 @@ pub struct CoordinatorInput {
     /// The coordinator sees a majority of the nodes on the ring.
     pub has_majority: bool,
     /// Some nodes hide their items until others are back, and could not pass them on.
-    pub has_sleepers: bool,
+    pub has_quarantined: bool,
 }
 
 impl RingState {
@@ -181,8 +181,8 @@ impl RingState {
         let settings = ClusterSettings { copies: ring.layout().copies, ..settings };
         Self {
             cluster,
-            ring_epoch: 1,
-            coordinator_epoch: 1,
+            revision: 1,
+            ballot: 1,
             coordinator: cluster.founder,
             phase: RingPhase::Settled,
             old: ring.clone(),
@@ -196,8 +196,8 @@ impl RingState {
     /// The version that a node reports once it follows this phase.
     #[must_use]
     pub fn version(&self) -> RingVersion {
-        let Self { coordinator_epoch, coordinator, ring_epoch, .. } = *self;
-        RingVersion { coordinator_epoch, coordinator, ring_epoch }
+        let Self { ballot, coordinator, revision, .. } = *self;
+        RingVersion { ballot, coordinator, revision }
     }
 
     /// The ring that answers reads.
@@ -279,24 +279,24 @@ impl RingState {
 
     /// How the ring change that another node announces relates to this one.
     #[must_use]
-    pub fn compare_epoch(&self, theirs: &Self) -> EpochOrder {
+    pub fn compare_revision(&self, theirs: &Self) -> RevisionOrder {
         if theirs.cluster != self.cluster {
             return if theirs.cluster < self.cluster {
-                EpochOrder::Diverged
+                RevisionOrder::Diverged
             } else {
-                EpochOrder::Older
+                RevisionOrder::Older
             };
         }
-        let coordinator = |rings: &Self| (rings.coordinator_epoch, rings.coordinator);
-        if coordinator(theirs) < coordinator(self) || theirs.ring_epoch < self.ring_epoch {
-            return EpochOrder::Older;
+        let coordinator = |rings: &Self| (rings.ballot, rings.coordinator);
+        if coordinator(theirs) < coordinator(self) || theirs.revision < self.revision {
+            return RevisionOrder::Older;
         }
         if theirs.is_equivalent(self) {
-            EpochOrder::Same
-        } else if theirs.ring_epoch > self.ring_epoch && theirs.may_follow(self) {
-            EpochOrder::Next
+            RevisionOrder::Same
+        } else if theirs.revision > self.revision && theirs.may_follow(self) {
+            RevisionOrder::Next
         } else {
-            EpochOrder::Diverged
+            RevisionOrder::Diverged
         }
     }
 
@@ -304,10 +304,10 @@ impl RingState {
     /// cancels a change without waiting for acknowledgements, so phases of that kind may be
     /// skipped.
     fn may_follow(&self, before: &Self) -> bool {
-        let is_next_epoch = self.ring_epoch == before.ring_epoch.saturating_add(1);
-        let is_next_phase = is_next_epoch && self.is_same_change(before);
+        let is_next_revision = self.revision == before.revision.saturating_add(1);
+        let is_next_phase = is_next_revision && self.is_same_change(before);
         match (before.phase, self.phase) {
-            (RingPhase::Commit, RingPhase::Settled) => is_next_epoch && self.old == before.new,
+            (RingPhase::Commit, RingPhase::Settled) => is_next_revision && self.old == before.new,
             (RingPhase::Commit, _) => false,
             // Settings that leave the ring as it is take effect without further phases.
             (_, RingPhase::Settled | RingPhase::Write) => self.old == before.old,
@@ -321,7 +321,7 @@ impl RingState {
     /// Whether both have the same phase and rings, regardless of the coordinator.
     #[must_use]
     pub fn is_equivalent(&self, other: &Self) -> bool {
-        let version = |rings: &Self| (rings.cluster, rings.ring_epoch, rings.phase);
+        let version = |rings: &Self| (rings.cluster, rings.revision, rings.phase);
         version(self) == version(other) && self.is_same_change(other)
     }
 
@@ -339,21 +339,17 @@ impl RingState {
     /// An unseen phase, or another coordinator, may have cancelled the change and emptied the new owners.
     #[must_use]
     pub fn continues(&self, before: &Self) -> bool {
-        let source = |rings: &Self| (rings.cluster, rings.coordinator_epoch, rings.coordinator);
+        let source = |rings: &Self| (rings.cluster, rings.ballot, rings.coordinator);
         source(self) == source(before)
-            && matches!(self.ring_epoch.checked_sub(before.ring_epoch), Some(0 | 1))
+            && matches!(self.revision.checked_sub(before.revision), Some(0 | 1))
             && self.is_same_change(before)
     }
 
-    /// This phase with `me` as the coordinator, in an epoch above `seen`, the greatest that was
+    /// This phase with `me` as the coordinator, with a ballot above `seen`, the greatest that was
     /// seen of others.
     #[must_use]
     pub fn with_coordinator(&self, me: NodeId, seen: u64) -> Self {
-        Self {
-            coordinator_epoch: self.coordinator_epoch.max(seen).saturating_add(1),
-            coordinator: me,
-            ..self.clone()
-        }
+        Self { ballot: self.ballot.max(seen).saturating_add(1), coordinator: me, ..self.clone() }
     }
 
     /// The phase to announce next, or `None` if it is not time for one. If the phase needs a new ring,
@@ -417,7 +413,7 @@ impl RingState {
     /// Whether the old ring is worth a change even with the same nodes. The first ring after a restart can
     /// be unbalanced, because it takes no slot from anybody.
     fn needs_balancing(&self, input: &CoordinatorInput) -> bool {
-        !input.has_sleepers
+        !input.has_quarantined
             && !self.old.is_balanced()
             && self.old.nodes().iter().all(|node| input.live.contains_key(&node.id))
     }
@@ -436,7 +432,7 @@ impl RingState {
     }
 
     /// This ring for the coordinator's side of a partition. If both sides change their owners, the
-    /// minority side joins the other one later, whatever ring epoch it has reached. So it becomes a
+    /// minority side joins the other one later, whatever revision it has reached. So it becomes a
     /// younger cluster.
     fn on_side_of(self, input: &CoordinatorInput) -> Self {
         if input.has_majority {
@@ -447,7 +443,7 @@ impl RingState {
     }
 
     fn with_phase(&self, phase: RingPhase) -> Self {
-        Self { phase, ring_epoch: self.ring_epoch.saturating_add(1), ..self.clone() }
+        Self { phase, revision: self.revision.saturating_add(1), ..self.clone() }
     }
 
     /// The first phase of a change from the old ring to one of the `wanted` nodes. A ring that has been
@@ -467,7 +463,7 @@ impl RingState {
         let new = if is_wanted(&self.new) && self.new != self.old {
             self.new.clone()
         } else {
-            let keeps_slots = input.has_sleepers;
+            let keeps_slots = input.has_quarantined;
             allocate(Allocation { from: self.old.clone(), nodes: wanted, copies, keeps_slots })?
         };
         let both = sorted([self.old.nodes(), new.nodes()].concat());
@@ -581,7 +577,7 @@ mod tests {
             is_established: true,
             is_late: false,
             has_majority: true,
-            has_sleepers: false,
+            has_quarantined: false,
         }
     }
 
@@ -590,8 +586,8 @@ mod tests {
     fn steps(mut rings: RingState, known: &CoordinatorInput) -> Vec<(RingPhase, usize, usize)> {
         let mut steps = Vec::new();
         while let Some(next) = rings.step(known) {
-            assert_eq!(next.ring_epoch, rings.ring_epoch + 1);
-            assert_eq!(rings.compare_epoch(&next), EpochOrder::Next);
+            assert_eq!(next.revision, rings.revision + 1);
+            assert_eq!(rings.compare_revision(&next), RevisionOrder::Next);
             steps.push((
                 next.phase,
                 next.read_nodes().len(),
@@ -605,9 +601,9 @@ mod tests {
 
     #[test]
     fn the_highest_epochs_do_not_wrap_around() {
-        let last = RingState { ring_epoch: u64::MAX, ..settled(&[A, B]) };
-        assert_eq!(last.with_coordinator(A, u64::MAX).coordinator_epoch, u64::MAX);
-        assert_eq!(last.step(&known(&[A, B, C], &ALL)).unwrap().ring_epoch, u64::MAX);
+        let last = RingState { revision: u64::MAX, ..settled(&[A, B]) };
+        assert_eq!(last.with_coordinator(A, u64::MAX).ballot, u64::MAX);
+        assert_eq!(last.step(&known(&[A, B, C], &ALL)).unwrap().revision, u64::MAX);
     }
 
     #[test]
@@ -705,29 +701,29 @@ mod tests {
         let all = known(&[A, B, C], &ALL);
         let write = settled(&[A, B]).step(&all).unwrap();
         let fill = write.step(&all).unwrap();
-        assert_eq!(write.compare_epoch(&write.with_coordinator(B, 0)), EpochOrder::Same);
-        assert_eq!(write.with_coordinator(B, 0).compare_epoch(&write), EpochOrder::Older);
+        assert_eq!(write.compare_revision(&write.with_coordinator(B, 0)), RevisionOrder::Same);
+        assert_eq!(write.with_coordinator(B, 0).compare_revision(&write), RevisionOrder::Older);
         assert_eq!(
-            write.with_coordinator(B, 0).compare_epoch(&fill),
-            EpochOrder::Older,
+            write.with_coordinator(B, 0).compare_revision(&fill),
+            RevisionOrder::Older,
             "from an earlier coordinator"
         );
         assert_eq!(
-            fill.compare_epoch(&write.with_coordinator(B, 0)),
-            EpochOrder::Older,
+            fill.compare_revision(&write.with_coordinator(B, 0)),
+            RevisionOrder::Older,
             "an earlier phase"
         );
-        assert_eq!(write.compare_epoch(&fill.with_coordinator(B, 5)), EpochOrder::Next);
-        assert_eq!(settled(&[A, B]).compare_epoch(&fill), EpochOrder::Diverged);
-        let anew = RingState { ring_epoch: 9, ..write.clone() };
-        assert_eq!(fill.compare_epoch(&anew), EpochOrder::Next);
+        assert_eq!(write.compare_revision(&fill.with_coordinator(B, 5)), RevisionOrder::Next);
+        assert_eq!(settled(&[A, B]).compare_revision(&fill), RevisionOrder::Diverged);
+        let anew = RingState { revision: 9, ..write.clone() };
+        assert_eq!(fill.compare_revision(&anew), RevisionOrder::Next);
         let commit = fill.step(&all).and_then(|hand_over| hand_over.step(&all)).unwrap();
-        assert_eq!(commit.compare_epoch(&anew), EpochOrder::Diverged, "a commit is final");
+        assert_eq!(commit.compare_revision(&anew), RevisionOrder::Diverged, "a commit is final");
         let other = RingState { new: write.old.clone(), ..write.with_coordinator(B, 0) };
         assert_eq!(
-            write.compare_epoch(&other),
-            EpochOrder::Diverged,
-            "another change with the same epoch"
+            write.compare_revision(&other),
+            RevisionOrder::Diverged,
+            "another change with the same revision"
         );
     }
 
@@ -740,10 +736,10 @@ mod tests {
     #[test]
     fn rings_with_equal_members_are_told_apart() {
         let mine = settled(&[A, B, C]);
-        assert_eq!(mine.compare_epoch(&hashed()), EpochOrder::Diverged);
+        assert_eq!(mine.compare_revision(&hashed()), RevisionOrder::Diverged);
         assert_eq!(
-            mine.compare_epoch(&RingState { ring_epoch: 2, ..hashed() }),
-            EpochOrder::Diverged
+            mine.compare_revision(&RingState { revision: 2, ..hashed() }),
+            RevisionOrder::Diverged
         );
         assert!(!mine.is_same_change(&hashed()));
     }
@@ -761,9 +757,9 @@ mod tests {
 
     #[test]
     fn no_slot_is_taken_for_balance_while_nodes_hide_their_items() {
-        let asleep = CoordinatorInput { has_sleepers: true, ..known(&[A, B, C], &ALL) };
-        assert_eq!(hashed().step(&asleep), None);
-        let write = settled(&[A, B]).step(&asleep).unwrap();
+        let quarantined = CoordinatorInput { has_quarantined: true, ..known(&[A, B, C], &ALL) };
+        assert_eq!(hashed().step(&quarantined), None);
+        let write = settled(&[A, B]).step(&quarantined).unwrap();
         assert_eq!(write.new.loads()[2].copies, 0);
     }
 
@@ -785,8 +781,8 @@ mod tests {
             settled(&[B]).new,
             ClusterSettings::with_copies(2),
         );
-        assert_eq!(older.compare_epoch(&younger), EpochOrder::Older);
-        assert_eq!(younger.compare_epoch(&older), EpochOrder::Diverged);
+        assert_eq!(older.compare_revision(&younger), RevisionOrder::Older);
+        assert_eq!(younger.compare_revision(&older), RevisionOrder::Diverged);
     }
 
     #[test]
@@ -888,11 +884,11 @@ mod tests {
         let majority = before.step(&known(&[B, C], &[(A, 1, true), (B, 1, true)])).unwrap();
         assert_eq!(majority.cluster, before.cluster);
         assert_eq!(
-            rings.compare_epoch(&majority),
-            EpochOrder::Diverged,
+            rings.compare_revision(&majority),
+            RevisionOrder::Diverged,
             "the minority joins the majority"
         );
-        assert_eq!(majority.compare_epoch(&rings), EpochOrder::Older);
+        assert_eq!(majority.compare_revision(&rings), RevisionOrder::Older);
     }
 
     /// All nodes are live, and have these settings in their configuration.
@@ -908,14 +904,14 @@ mod tests {
         let forgotten = CoordinatorInput { agreed_settings: None, ..asked.clone() };
         let mut copies = vec![rings.settings().copies];
         while let Some(next) = rings.step(&forgotten) {
-            assert_eq!(rings.compare_epoch(&next), EpochOrder::Next);
+            assert_eq!(rings.compare_revision(&next), RevisionOrder::Next);
             copies.push(next.settings().copies);
             rings = next;
         }
         assert_eq!(copies, [2, 2, 2, 3, 3]);
         assert_eq!(rings.step(&asked), None);
         let skipped = RingState { phase: RingPhase::Settled, ..rings };
-        assert_eq!(settled(&[A, B, C]).compare_epoch(&skipped), EpochOrder::Diverged);
+        assert_eq!(settled(&[A, B, C]).compare_revision(&skipped), RevisionOrder::Diverged);
     }
 
     #[test]
@@ -924,7 +920,10 @@ mod tests {
         let asked = asking_for(ClusterSettings { strict_quorum: true, ..before.settings() });
         let after = before.step(&asked).unwrap();
         assert!(after.phase == RingPhase::Settled && after.settings().strict_quorum);
-        assert_eq!((before.compare_epoch(&after), after.step(&asked)), (EpochOrder::Next, None));
+        assert_eq!(
+            (before.compare_revision(&after), after.step(&asked)),
+            (RevisionOrder::Next, None)
+        );
     }
 
     #[test]

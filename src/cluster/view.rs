@@ -98,7 +98,7 @@ impl ClusterView {
         let mut fingerprint =
             roster.fingerprint_with(read_ring.fingerprint(), |node| rings.is_on_read_ring(node));
         if rings.phase != RingPhase::Settled {
-            fingerprint ^= rings.ring_epoch.rotate_left(32);
+            fingerprint ^= rings.revision.rotate_left(32);
         }
         let fallback = FallbackOwners::none();
         let settings = rings.settings();

@@ -40,11 +40,11 @@ pub enum ControlEffect {
     Greet(Identity),
     /// Log a membership change, with the node's name.
     LogMember(MemberChange, Box<str>),
-    /// Log the phase and the ring epoch that this node now applies.
+    /// Log the phase and the revision that this node now applies.
     LogRingPhase(RingPhase, u64),
     /// Log the cluster's settings, which are new to this node.
     LogSettings(ClusterSettings),
-    /// Log why the transfer plan of the ring with this epoch was refused.
+    /// Log why the transfer plan of the ring with this revision was refused.
     LogRefusedPlan(u64, PlanFlaw),
     /// Log that a phase of a ring change waits too long, and for which nodes.
     LogPhaseWait(PhaseWait),

@@ -3,15 +3,15 @@
 use crate::decisions::ring_follower::RingFollower;
 use crate::knowledge::Knowledge;
 use ringcached_calls::{InfoVersion, acknowledge};
-use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, RunId};
+use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, ProcessId};
 use ringcached_cluster::{NodeInfo, RingState, RingVersion};
 use ringcached_links::Link;
 use ringcached_protocol::item::Version;
 use ringcached_replication::{Flushes, InvalidMessage, Router, decode_words};
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId, Ring};
 use ringcached_wire::{
-    Announce, ApplyPhase, KeepJournal, LeaseRequest, Message, PhaseApplied, ReadLease,
-    RingDecodeError, SyncDone,
+    Announce, ApplyPhase, LeaseRequest, Message, PhaseApplied, ReadLease, RingDecodeError,
+    SyncDone, WitnessJournal,
 };
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) enum ControlMessage {
     Announce(u32, NodeInfo),
     /// The sender has synced this node, as of the node info that this node had announced.
     SyncDone(InfoVersion, SyncedBy),
-    /// The sender has applied the ring change with this epoch, coordinator and number.
+    /// The sender has applied the ring change with this version.
     PhaseApplied(RingVersion),
     /// A ring change to apply. With a call number, the coordinator waits for it.
     ApplyPhase(Option<u32>, RingState),
@@ -38,7 +38,7 @@ pub(crate) enum ControlMessage {
     /// The sender's report of its epochs.
     Epochs(Box<EpochReport>),
     /// Keys for the second copy of the sender's journal.
-    KeepJournal { call: u32, epoch: EpochId, keeper: RunId, keys: Vec<KeyHash> },
+    WitnessJournal { call: u32, epoch: EpochId, witness: ProcessId, keys: Vec<KeyHash> },
 }
 
 /// The state of a node that has synced another one.
@@ -87,9 +87,9 @@ impl ControlMessage {
                 let ring = Ring::from_bytes(bytes).ok().filter(is_ours).ok_or(InvalidMessage)?;
                 router.is_live(link.node()).then_some(Self::FormerRing(ring))
             }
-            Message::PhaseApplied(PhaseApplied { coordinator_epoch, coordinator, ring_epoch }) => {
+            Message::PhaseApplied(PhaseApplied { ballot, coordinator, revision }) => {
                 let coordinator = NodeId(coordinator);
-                let version = RingVersion { coordinator_epoch, coordinator, ring_epoch };
+                let version = RingVersion { ballot, coordinator, revision };
                 Some(Self::PhaseApplied(version))
             }
             Message::LeaseRequest(request) => {
@@ -102,24 +102,24 @@ impl ControlMessage {
             Message::RevokeReadLease(ReadLease { call }) => Some(Self::RevokeReadLease(call)),
             Message::Epochs(bytes) => {
                 let is_own = |report: &EpochReport| {
-                    report.runs.last().is_some_and(|run| run.node == link.node())
+                    report.processes.last().is_some_and(|process| process.node == link.node())
                 };
                 let report = ringcached_wire::decode_epochs(bytes).ok().filter(is_own);
                 Some(Self::Epochs(report.ok_or(InvalidMessage)?.into()))
             }
-            Message::KeepJournal(KeepJournal {
+            Message::WitnessJournal(WitnessJournal {
                 call,
                 writer_started,
-                keeper_started,
+                witness_started,
                 number,
                 hashes,
-            }) => Some(Self::KeepJournal {
+            }) => Some(Self::WitnessJournal {
                 call,
                 epoch: EpochId {
-                    writer: RunId { node: link.node(), started: writer_started },
+                    writer: ProcessId { node: link.node(), started: writer_started },
                     number,
                 },
-                keeper: RunId { node: router.me(), started: keeper_started },
+                witness: ProcessId { node: router.me(), started: witness_started },
                 keys: decode_words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
             }),
             _ => None,

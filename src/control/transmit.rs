@@ -3,14 +3,14 @@
 
 use ringcached_calls::{CallOutcome, Completion, InfoVersion, Peers, acknowledge, respond};
 use ringcached_cluster::RingVersion;
-use ringcached_cluster::epochs::{EpochId, RunId};
+use ringcached_cluster::epochs::{EpochId, ProcessId};
 use ringcached_links::Link;
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_wire::{
     Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, HandOverRemovals,
-    KeepJournal, LeaseRequest, Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe,
-    PhaseApplied, ReadLease, RecentReads, SyncDone,
+    LeaseRequest, Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe, PhaseApplied,
+    ReadLease, RecentReads, SyncDone, WitnessJournal,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub(crate) enum ControlCall {
     /// The encoded slots whose digests are wanted.
     CompareDigests(Vec<u8>),
     /// The encoded hashes of keys for the second copy of a journal.
-    KeepJournal { epoch: EpochId, keeper: RunId, hashes: Vec<u8> },
+    WitnessJournal { epoch: EpochId, witness: ProcessId, hashes: Vec<u8> },
     /// Invalidations that a node which stops could not deliver.
     HandOverOutbox(OutboxEntries),
     /// The last report on the outbox of a node that stops.
@@ -149,9 +149,9 @@ impl ControlReply {
             }
             Self::FormerRing(ring) => respond(link, &Message::FormerRing(&ring)),
             Self::RingsWanted => respond(link, &Message::RingsWanted),
-            Self::PhaseApplied(RingVersion { coordinator_epoch, coordinator, ring_epoch }) => {
+            Self::PhaseApplied(RingVersion { ballot, coordinator, revision }) => {
                 let coordinator = coordinator.0;
-                let applied = PhaseApplied { coordinator_epoch, coordinator, ring_epoch };
+                let applied = PhaseApplied { ballot, coordinator, revision };
                 respond(link, &Message::PhaseApplied(applied));
             }
         }
@@ -177,13 +177,15 @@ impl ControlCall {
             Self::CloseOutbox(report) => {
                 Message::OutboxReport(OutboxReport { call: Some(call), ..report.clone() })
             }
-            Self::KeepJournal { epoch, keeper, hashes } => Message::KeepJournal(KeepJournal {
-                call,
-                writer_started: epoch.writer.started,
-                keeper_started: keeper.started,
-                number: epoch.number,
-                hashes,
-            }),
+            Self::WitnessJournal { epoch, witness, hashes } => {
+                Message::WitnessJournal(WitnessJournal {
+                    call,
+                    writer_started: epoch.writer.started,
+                    witness_started: witness.started,
+                    number: epoch.number,
+                    hashes,
+                })
+            }
             Self::RevokeReadLease => Message::RevokeReadLease(ReadLease { call }),
             Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
         }

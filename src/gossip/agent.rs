@@ -241,7 +241,7 @@ impl Agent {
             self.effects.timers.postpone(late);
             self.silent_since = now;
             self.effects.health.missed();
-            self.claim.doubt_until(now + self.config.detection_time());
+            self.claim.distrust_until(now + self.config.detection_time());
         }
     }
 

@@ -46,7 +46,7 @@ impl OwnClaim {
     }
 
     /// Distrusts the claim for a while, because this node has stalled.
-    pub(crate) fn doubt_until(&mut self, until: Duration) {
+    pub(crate) fn distrust_until(&mut self, until: Duration) {
         self.uncertain_until = until;
     }
 
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(order(&claim), Ordering::Less, "it has never served");
         claim.update_from_own_info(&NodeInfo { serves_since: 1, ..info(1) });
         assert_eq!(order(&claim), Ordering::Equal);
-        claim.doubt_until(Duration::from_secs(1));
+        claim.distrust_until(Duration::from_secs(1));
         assert_eq!(order(&claim), Ordering::Less, "it has stalled");
     }
 

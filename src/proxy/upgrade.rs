@@ -124,7 +124,7 @@ fn send_state(
 }
 
 /// Takes over from the process at the other end of a stream. Nothing may be served before
-/// [`Predecessor::dismiss`] has succeeded.
+/// [`Predecessor::retire`] has succeeded.
 ///
 /// # Errors
 /// If that process does not hand over. It then goes on serving.
@@ -158,7 +158,7 @@ impl Predecessor {
     ///
     /// # Errors
     /// If it has stopped waiting for that, and serves again.
-    pub fn dismiss(mut self) -> io::Result<()> {
+    pub fn retire(mut self) -> io::Result<()> {
         // If it cannot be told, its last word says why.
         let _ = self.0.write_all(&[CONFIRMED]);
         match read_byte(&mut self.0) {

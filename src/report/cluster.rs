@@ -56,7 +56,7 @@ pub struct RingReport {
     /// The phase of the ring change; `settled` if there is none.
     pub phase: String,
     /// Counts the phases.
-    pub epoch: u64,
+    pub revision: u64,
     /// Names of the nodes that the phase waits for, as far as the coordinator reports them.
     pub waits_for: Vec<String>,
     /// Slots of the ring.

@@ -5,9 +5,9 @@ use bincode::de::BorrowDecoder;
 use bincode::error::DecodeError as BincodeError;
 use bincode::{BorrowDecode, Encode};
 use ringcached_cluster::epochs::{
-    Epoch, EpochId, EpochReport, EpochState, EpochTerms, Founding, JOURNAL_KEYS_MAX,
-    JOURNAL_PREFIXES_MAX, Journal, NodeStanding, OWN_RUNS_MAX, PeerStanding, PeerTerms, RUNS_MAX,
-    RunId, RunProgress, SlotList,
+    Epoch, EpochId, EpochReport, EpochState, EpochTerms, JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX,
+    Journal, NodeHistory, OWN_PROCESSES_MAX, PeerHistory, PeerTerms, ProcessId, SlotList, Timeline,
+    WRITERS_MAX, WriterProgress,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NODES_MAX, NodeId};
@@ -16,13 +16,13 @@ use std::sync::Arc;
 /// Adds keys to the second copy of the sender's journal. The answer is an [`Ack`](crate::Ack), which
 /// refuses if the receiver has closed the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct KeepJournal<'a> {
+pub struct WitnessJournal<'a> {
     /// The call number.
     pub call: u32,
     /// The generation with which the sender's process started.
     pub writer_started: u64,
-    /// The generation with which the epoch's keeper started.
-    pub keeper_started: u64,
+    /// The generation with which the epoch's witness started.
+    pub witness_started: u64,
     /// The number of the epoch.
     pub number: u32,
     /// The hashes of the keys, eight bytes each in little endian.
@@ -32,38 +32,38 @@ pub struct KeepJournal<'a> {
 /// More records than fit into the largest log, which a warm file holds as one report.
 const EPOCHS_MAX: usize = 1 << 20;
 
-/// A log may also have any number of runs whose records are still needed.
-const LISTED_RUNS_MAX: usize = 16 * RUNS_MAX;
+/// A log may also have any number of processes whose records are still needed.
+const LISTED_WRITERS_MAX: usize = 16 * WRITERS_MAX;
 
 /// A node and the generation with which its process started.
-type Run = (u64, u64);
+type Process = (u64, u64);
 
-/// A run with its founding and its sleep.
-type EncodedPeer = (Run, Option<u64>, Option<u64>);
+/// A process with its timeline and its quarantine.
+type EncodedPeer = (Process, Option<u64>, Option<u64>);
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedReport<'a> {
-    runs: Bounded<Run, OWN_RUNS_MAX>,
+    processes: Bounded<Process, OWN_PROCESSES_MAX>,
     sequence: u64,
-    echo: Option<(Run, u64)>,
-    founding: Option<u64>,
-    sleeper_peers: Option<Bounded<EncodedPeer, LISTED_RUNS_MAX>>,
-    slept_at: Option<u64>,
-    refills: u64,
+    echo: Option<(Process, u64)>,
+    timeline: Option<u64>,
+    awaited_peers: Option<Bounded<EncodedPeer, LISTED_WRITERS_MAX>>,
+    quarantined_at: Option<u64>,
+    resyncs: u64,
     ring: Option<u64>,
     flags: [bool; 4],
-    progress: Bounded<(Run, u64, u32), LISTED_RUNS_MAX>,
+    progress: Bounded<(Process, u64, u32), LISTED_WRITERS_MAX>,
     horizon: u64,
     epochs: Bounded<EncodedEpoch<'a>, EPOCHS_MAX>,
 }
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedEpoch<'a> {
-    writer: Run,
+    writer: Process,
     number: u32,
     opened_ms: u64,
-    present: Bounded<Run, NODES_MAX>,
-    keeper: Option<Run>,
+    present: Bounded<Process, NODES_MAX>,
+    witness: Option<Process>,
     journaled: &'a [u8],
     unjournaled: &'a [u8],
     is_open: bool,
@@ -88,30 +88,32 @@ impl<'de, C, T: BorrowDecode<'de, C>, const MAX: usize> BorrowDecode<'de, C> for
 /// Encodes a report, for a [`Message::Epochs`](crate::Message::Epochs) or a warm file.
 #[must_use]
 pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
-    let PeerTerms { refills, ring, is_present, takes_values, wants_all } = report.terms;
-    let time = |founding: Option<Founding>| founding.map(|founding| founding.0);
+    let PeerTerms { resyncs, ring, is_present, takes_values, wants_all } = report.terms;
+    let time = |timeline: Option<Timeline>| timeline.map(|timeline| timeline.0);
     let encoded = EncodedReport {
-        runs: Bounded(report.runs.iter().copied().map(from_run).collect()),
+        processes: Bounded(report.processes.iter().copied().map(from_process).collect()),
         sequence: report.sequence,
-        echo: report.echo.map(|(run, sequence)| (from_run(run), sequence)),
-        founding: time(report.standing.founding),
-        sleeper_peers: report.standing.sleeper_peers.as_ref().map(|peers| {
+        echo: report.echo.map(|(process, sequence)| (from_process(process), sequence)),
+        timeline: time(report.history.timeline),
+        awaited_peers: report.history.awaited_peers.as_ref().map(|peers| {
             Bounded(
                 peers
                     .iter()
-                    .map(|(&run, peer)| (from_run(run), time(peer.founding), peer.slept_at))
+                    .map(|(&process, peer)| {
+                        (from_process(process), time(peer.timeline), peer.quarantined_at)
+                    })
                     .collect(),
             )
         }),
-        slept_at: report.standing.slept_at,
-        refills,
+        quarantined_at: report.history.quarantined_at,
+        resyncs,
         ring,
         flags: [report.wants_reply, is_present, takes_values, wants_all],
         progress: Bounded(
             report
                 .progress
                 .iter()
-                .map(|(&run, known)| (from_run(run), known.position, known.trimmed))
+                .map(|(&process, known)| (from_process(process), known.position, known.trimmed))
                 .collect(),
         ),
         horizon: report.horizon,
@@ -128,26 +130,27 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
 /// Refuses bytes that [`encode_epochs`] doesn't write.
 pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
     let encoded: EncodedReport<'_> = decode(bytes)?;
-    let EncodedReport { sequence, refills, ring, horizon, .. } = encoded;
+    let EncodedReport { sequence, resyncs, ring, horizon, .. } = encoded;
     let [wants_reply, is_present, takes_values, wants_all] = encoded.flags;
-    let peer = |(run, founding, slept_at): EncodedPeer| {
-        (to_run(run), PeerStanding { founding: founding.map(Founding), slept_at })
+    let peer = |(process, timeline, quarantined_at): EncodedPeer| {
+        (to_process(process), PeerHistory { timeline: timeline.map(Timeline), quarantined_at })
     };
-    let progress = |(run, position, trimmed)| (to_run(run), RunProgress { position, trimmed });
+    let progress =
+        |(process, position, trimmed)| (to_process(process), WriterProgress { position, trimmed });
     let epochs: Option<Vec<Epoch>> = encoded.epochs.0.into_iter().map(to_epoch).collect();
     Ok(EpochReport {
-        runs: encoded.runs.0.into_iter().map(to_run).collect(),
+        processes: encoded.processes.0.into_iter().map(to_process).collect(),
         sequence,
-        echo: encoded.echo.map(|(run, sequence)| (to_run(run), sequence)),
+        echo: encoded.echo.map(|(process, sequence)| (to_process(process), sequence)),
         wants_reply,
-        standing: NodeStanding {
-            founding: encoded.founding.map(Founding),
-            slept_at: encoded.slept_at,
-            sleeper_peers: encoded
-                .sleeper_peers
+        history: NodeHistory {
+            timeline: encoded.timeline.map(Timeline),
+            quarantined_at: encoded.quarantined_at,
+            awaited_peers: encoded
+                .awaited_peers
                 .map(|peers| peers.0.into_iter().map(peer).collect()),
         },
-        terms: PeerTerms { refills, ring, is_present, takes_values, wants_all },
+        terms: PeerTerms { resyncs, ring, is_present, takes_values, wants_all },
         progress: encoded.progress.0.into_iter().map(progress).collect(),
         horizon,
         epochs: epochs.ok_or(DecodeError::LimitExceeded)?,
@@ -156,11 +159,11 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
 
 fn from_epoch(epoch: &Epoch) -> EncodedEpoch<'_> {
     EncodedEpoch {
-        writer: from_run(epoch.id.writer),
+        writer: from_process(epoch.id.writer),
         number: epoch.id.number,
         opened_ms: epoch.opened_at.unix_ms(),
-        present: Bounded(epoch.terms.present.iter().copied().map(from_run).collect()),
-        keeper: epoch.terms.keeper.map(from_run),
+        present: Bounded(epoch.terms.present.iter().copied().map(from_process).collect()),
+        witness: epoch.terms.witness.map(from_process),
         journaled: epoch.terms.journaled.bytes(),
         unjournaled: epoch.terms.unjournaled.bytes(),
         is_open: epoch.state == EpochState::Open,
@@ -176,11 +179,11 @@ fn from_epoch(epoch: &Epoch) -> EncodedEpoch<'_> {
 
 fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
     Some(Epoch {
-        id: EpochId { writer: to_run(encoded.writer), number: encoded.number },
+        id: EpochId { writer: to_process(encoded.writer), number: encoded.number },
         opened_at: Timestamp::from_unix_ms(encoded.opened_ms),
         terms: EpochTerms {
-            present: encoded.present.0.into_iter().map(to_run).collect(),
-            keeper: encoded.keeper.map(to_run),
+            present: encoded.present.0.into_iter().map(to_process).collect(),
+            witness: encoded.witness.map(to_process),
             journaled: SlotList::from_bytes(encoded.journaled)?,
             unjournaled: SlotList::from_bytes(encoded.unjournaled)?,
         },
@@ -195,12 +198,12 @@ fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
     })
 }
 
-fn from_run(run: RunId) -> Run {
-    (run.node.0, run.started)
+fn from_process(process: ProcessId) -> Process {
+    (process.node.0, process.started)
 }
 
-fn to_run((node, started): Run) -> RunId {
-    RunId { node: NodeId(node), started }
+fn to_process((node, started): Process) -> ProcessId {
+    ProcessId { node: NodeId(node), started }
 }
 
 #[cfg(test)]
@@ -208,40 +211,43 @@ mod tests {
     use super::*;
 
     fn report(slot: u32) -> EpochReport {
-        let run = to_run((1, 2));
+        let process = to_process((1, 2));
         let journal = Journal { keys: vec![18], prefixes: vec![[19].into()] };
         let epoch = |state| Epoch {
-            id: EpochId { writer: run, number: 3 },
+            id: EpochId { writer: process, number: 3 },
             opened_at: Timestamp::from_unix_ms(4),
             terms: EpochTerms {
-                present: vec![to_run((5, 6))],
-                keeper: Some(to_run((7, 8))),
+                present: vec![to_process((5, 6))],
+                witness: Some(to_process((7, 8))),
                 journaled: SlotList::of_ascending([slot]),
                 unjournaled: SlotList::of_ascending(0..300),
             },
             state,
         };
         EpochReport {
-            runs: vec![run],
+            processes: vec![process],
             sequence: 9,
-            echo: Some((run, 10)),
+            echo: Some((process, 10)),
             wants_reply: true,
-            standing: NodeStanding {
-                founding: Some(Founding(11)),
-                sleeper_peers: Some(
-                    [(run, PeerStanding { founding: Some(Founding(12)), slept_at: Some(20) })]
-                        .into(),
+            history: NodeHistory {
+                timeline: Some(Timeline(11)),
+                awaited_peers: Some(
+                    [(
+                        process,
+                        PeerHistory { timeline: Some(Timeline(12)), quarantined_at: Some(20) },
+                    )]
+                    .into(),
                 ),
-                slept_at: Some(13),
+                quarantined_at: Some(13),
             },
             terms: PeerTerms {
-                refills: 14,
+                resyncs: 14,
                 ring: Some(15),
                 is_present: false,
                 takes_values: true,
                 wants_all: false,
             },
-            progress: [(run, RunProgress { position: 16, trimmed: 1 })].into(),
+            progress: [(process, WriterProgress { position: 16, trimmed: 1 })].into(),
             horizon: 17,
             epochs: [EpochState::Open, EpochState::Abandoned, EpochState::Closed(journal.into())]
                 .map(epoch)
@@ -266,13 +272,13 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_report_never_change() {
-        // Writer, number, time, the nodes present, keeper, and two lists of slots.
+        // Writer, number, time, the nodes present, witness, and two lists of slots.
         let epoch = [1, 2, 3, 4, 1, 5, 6, 1, 7, 8, 2, 21, 1, 4, 0, 255, 0, 45];
         let golden = [
-            &[1, 1, 2, 9][..],           // runs, sequence
-            &[1, 1, 2, 10, 1, 11],       // echo, founding
-            &[1, 1, 1, 2, 1, 12, 1, 20], // a sleeper's peers
-            &[1, 13, 14, 1, 15],         // slept at, refills, ring
+            &[1, 1, 2, 9][..],           // processes, sequence
+            &[1, 1, 2, 10, 1, 11],       // echo, timeline
+            &[1, 1, 1, 2, 1, 12, 1, 20], // awaited peers
+            &[1, 13, 14, 1, 15],         // quarantined at, resyncs, ring
             &[1, 0, 1, 0],               // flags
             &[1, 1, 2, 16, 1, 17, 3],    // progress, horizon, number of epochs
             &epoch,

@@ -24,7 +24,7 @@ mod tests;
 mod version;
 
 pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
-pub use epochs::{KeepJournal, decode_epochs, encode_epochs};
+pub use epochs::{WitnessJournal, decode_epochs, encode_epochs};
 pub use frame::{
     FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
 };

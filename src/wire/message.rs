@@ -48,7 +48,7 @@ pub enum Message<'a> {
     /// Tests whether a link carries full-size packets.
     PathProbe(PathProbe<'a>),
     /// Keys for the journal that the receiver keeps for the sender.
-    KeepJournal(crate::KeepJournal<'a>),
+    WitnessJournal(crate::WitnessJournal<'a>),
     /// Grants a lease that covers reads too.
     ReadLease(ReadLease),
     /// Asks for a read lease back.
@@ -260,15 +260,15 @@ pub struct ApplyPhase<'a> {
     pub rings: &'a [u8],
 }
 
-/// The ring epoch that the sender follows. There is no answer.
+/// The revision that the sender follows. There is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct PhaseApplied {
-    /// The coordinator's epoch.
-    pub coordinator_epoch: u64,
+    /// The coordinator's ballot.
+    pub ballot: u64,
     /// The coordinator.
     pub coordinator: u64,
-    /// The ring epoch.
-    pub ring_epoch: u64,
+    /// The revision.
+    pub revision: u64,
 }
 
 /// Asks whether the receiver has the same data as the sender. The answer is a [`SyncAnswer`]

@@ -30,8 +30,8 @@ pub enum RingDecodeError {
 struct RingsHead {
     founded: u64,
     founder: u64,
-    ring_epoch: u64,
-    coordinator_epoch: u64,
+    revision: u64,
+    ballot: u64,
     coordinator: u64,
     phase: PhaseCode,
     participants: u32,
@@ -66,8 +66,8 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
     let head = RingsHead {
         founded: rings.cluster.generation,
         founder: rings.cluster.founder.0,
-        ring_epoch: rings.ring_epoch,
-        coordinator_epoch: rings.coordinator_epoch,
+        revision: rings.revision,
+        ballot: rings.ballot,
         coordinator: rings.coordinator.0,
         phase: match rings.phase {
             RingPhase::Settled => PhaseCode::Settled,
@@ -132,8 +132,8 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
     };
     Ok(RingState {
         cluster: ClusterId { generation: head.founded, founder: NodeId(head.founder) },
-        ring_epoch: head.ring_epoch,
-        coordinator_epoch: head.coordinator_epoch,
+        revision: head.revision,
+        ballot: head.ballot,
         coordinator: NodeId(head.coordinator),
         phase,
         old,
@@ -184,8 +184,8 @@ mod tests {
     fn sample() -> RingState {
         RingState {
             cluster: ClusterId { generation: 300, founder: NodeId(1) },
-            ring_epoch: 7,
-            coordinator_epoch: 2,
+            revision: 7,
+            ballot: 2,
             coordinator: NodeId(2),
             phase: RingPhase::HandOver,
             old: ring(LAYOUT, 1),
@@ -220,8 +220,8 @@ mod tests {
         let golden = [
             &[1, 44, 1, 0, 0, 0, 0, 0, 0][..],      // format, founded
             &[1, 0, 0, 0, 0, 0, 0, 0],              // founder
-            &[7, 0, 0, 0, 0, 0, 0, 0],              // ring epoch
-            &[2, 0, 0, 0, 0, 0, 0, 0],              // coordinator epoch
+            &[7, 0, 0, 0, 0, 0, 0, 0],              // revision
+            &[2, 0, 0, 0, 0, 0, 0, 0],              // ballot
             &[2, 0, 0, 0, 0, 0, 0, 0],              // coordinator
             &[3, 0, 0, 0],                          // phase
             &[0, 0, 0, 0],                          // participants

@@ -58,7 +58,7 @@ fn progress_text(ring: &RingReport, summary: &str, paused: usize) -> String {
 /// finished transfers, so they are remembered here; otherwise the progress would go backwards.
 #[derive(Debug, Default)]
 struct Share {
-    epoch: u64,
+    revision: u64,
     /// The slots and the finished part of each known transfer, by source and target.
     transfers: BTreeMap<(String, String), (f64, f64)>,
     /// The greatest percentage shown so far. Transfers that start late would reduce it.
@@ -68,8 +68,8 @@ struct Share {
 impl Share {
     fn of(&mut self, ring: &RingReport, silent: &[SilentMember]) -> u64 {
         // A phase without transfers does not reset the progress.
-        if ring.epoch != self.epoch && !ring.transfers.is_empty() {
-            *self = Self { epoch: ring.epoch, ..Self::default() };
+        if ring.revision != self.revision && !ring.transfers.is_empty() {
+            *self = Self { revision: ring.revision, ..Self::default() };
         }
         for ((source, _), (_, done)) in &mut self.transfers {
             // A transfer whose source does not answer may still be running.
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     /// The transfers of one node: target, number of slots and progress of each.
-    fn ring(epoch: u64, transfers: &[(&str, u64, f64)]) -> RingReport {
+    fn ring(revision: u64, transfers: &[(&str, u64, f64)]) -> RingReport {
         let transfers = transfers.iter().map(|&(to, slots, share_done)| TransferReport {
             from: "a".to_owned(),
             to: to.to_owned(),
@@ -107,13 +107,13 @@ mod tests {
             ..TransferReport::default()
         });
         let transfers = transfers.collect();
-        RingReport { phase: "fill".to_owned(), epoch, transfers, ..RingReport::default() }
+        RingReport { phase: "fill".to_owned(), revision, transfers, ..RingReport::default() }
     }
 
     #[test]
     fn a_share_goes_up_only_within_a_step() {
         let mut share = Share::default();
-        let mut of = |epoch, transfers: &[_]| share.of(&ring(epoch, transfers), &[]);
+        let mut of = |revision, transfers: &[_]| share.of(&ring(revision, transfers), &[]);
         assert_eq!(of(1, &[]), 0);
         assert_eq!(of(2, &[("b", 100, 0.9), ("c", 100, 0.1)]), 50);
         // One transfer has finished and is no longer reported.

@@ -94,7 +94,7 @@ async fn start_and_serve(
     let (Inheritance { sockets, mut connections }, predecessor) = inherit(args, proxy)?;
     let sockets = ProxySockets::open(wanted, sockets)?;
     if let Some(predecessor) = predecessor {
-        predecessor.dismiss().map_err(|why| cannot_take_over(&why))?;
+        predecessor.retire().map_err(|why| cannot_take_over(&why))?;
         info!(
             "took over {} from the previous process",
             numbers::counted(connections.len(), "connection")

@@ -1,9 +1,9 @@
 //! What this node and one other live node have told each other.
 
-use super::epoch::{Epoch, EpochState, RunId, end_of};
+use super::epoch::{Epoch, EpochState, ProcessId, end_of};
+use super::history::NodeHistory;
 use super::log::EpochLog;
 use super::report::{EpochReport, PeerTerms};
-use super::standing::NodeStanding;
 use ringcached_protocol::item::Timestamp;
 
 /// What the caller knows of a live node.
@@ -30,8 +30,8 @@ pub(super) struct Contact {
     owes_reply: bool,
     trusted_from: Option<u64>,
     has_taken_values: bool,
-    refills: u64,
-    refills_at_start: u64,
+    resyncs: u64,
+    resyncs_at_start: u64,
     /// Its last report had nothing new for the log after this many changes.
     level_at: Option<u64>,
     /// The changes of the log and the facts by which `trusted_from` was last decided. Like `level_at`, it
@@ -44,7 +44,7 @@ struct Told {
     sequence: u64,
     at: Timestamp,
     terms: PeerTerms,
-    standing: NodeStanding,
+    history: NodeHistory,
     log_changes: u64,
     is_answered: bool,
 }
@@ -56,24 +56,24 @@ pub(super) const REPORT_PAUSE_MS: u64 = 500;
 const RECORDS_BYTES_HIGH: usize = 256 << 10;
 
 impl Contact {
-    pub(super) fn new(refills: u64) -> Self {
-        Self { refills, refills_at_start: refills, ..Self::default() }
+    pub(super) fn new(resyncs: u64) -> Self {
+        Self { resyncs, resyncs_at_start: resyncs, ..Self::default() }
     }
 
-    pub(super) fn refills(&self) -> u64 {
-        self.refills
+    pub(super) fn resyncs(&self) -> u64 {
+        self.resyncs
     }
 
     pub(super) fn heard(&self) -> Option<&EpochReport> {
         self.heard.as_ref()
     }
 
-    pub(super) fn run(&self) -> Option<RunId> {
+    pub(super) fn process(&self) -> Option<ProcessId> {
         self.heard()?.sender()
     }
 
     /// Its last report, if that answers one of this node's after this sequence.
-    pub(super) fn answer_after(&self, me: RunId, sequence: u64) -> Option<&EpochReport> {
+    pub(super) fn answer_after(&self, me: ProcessId, sequence: u64) -> Option<&EpochReport> {
         self.heard()
             .filter(|report| report.echo.is_some_and(|echo| echo.0 == me && echo.1 > sequence))
     }
@@ -83,16 +83,16 @@ impl Contact {
     }
 
     /// Returns whether the node asks for a sync.
-    pub(super) fn receive(&mut self, report: EpochReport, me: RunId) -> bool {
+    pub(super) fn receive(&mut self, report: EpochReport, me: ProcessId) -> bool {
         match self.heard() {
-            Some(last) if last.runs != report.runs => {
-                *self = Self { facts: self.facts, ..Self::new(self.refills) }
+            Some(last) if last.processes != report.processes => {
+                *self = Self { facts: self.facts, ..Self::new(self.resyncs) }
             }
             Some(last) if last.sequence >= report.sequence => return false,
             _ => {}
         }
         match (&mut self.told, report.echo) {
-            (Some(told), Some((run, sequence))) if run == me => {
+            (Some(told), Some((process, sequence))) if process == me => {
                 told.is_answered |= sequence >= told.sequence;
             }
             _ => self.start_over(),
@@ -100,15 +100,15 @@ impl Contact {
         self.level_at = None;
         self.judged_at = None;
         self.owes_reply |= report.wants_reply;
-        let refills = report.terms.refills;
-        refills > self.heard.replace(report).map_or(0, |last| last.terms.refills)
+        let resyncs = report.terms.resyncs;
+        resyncs > self.heard.replace(report).map_or(0, |last| last.terms.resyncs)
     }
 
     /// Whether the node has reported records that the log lacks.
     pub(super) fn is_ahead_of(&self, log: &EpochLog) -> bool {
         self.level_at != Some(log.changes())
             && self.heard().is_some_and(|report| {
-                report.progress.iter().any(|(&run, &theirs)| log.is_behind(run, theirs))
+                report.progress.iter().any(|(&process, &theirs)| log.is_behind(process, theirs))
             })
     }
 
@@ -125,34 +125,34 @@ impl Contact {
     }
 
     /// Rule 5. Values may have been overwritten in an epoch that either node has missed, unless they were
-    /// read after their sender had accounted for it. `own_runs` ends with `me`.
+    /// read after their sender had accounted for it. `own_processes` ends with `me`.
     pub(super) fn update_trust(
         &mut self,
         log: &EpochLog,
-        me: RunId,
-        own_runs: &[RunId],
-        slept_at_sequence: u64,
+        me: ProcessId,
+        own_processes: &[ProcessId],
+        quarantined_at_sequence: u64,
     ) {
         let inputs = (log.changes(), self.facts);
         if self.judged_at.replace(inputs) == Some(inputs) {
             return;
         }
-        let heard = if slept_at_sequence == 0 { self.heard() } else { None };
-        let Some(report) = heard.or(self.answer_after(me, slept_at_sequence)) else {
+        let heard = if quarantined_at_sequence == 0 { self.heard() } else { None };
+        let Some(report) = heard.or(self.answer_after(me, quarantined_at_sequence)) else {
             return;
         };
         let is_open = |epoch: &&Epoch| epoch.state == EpochState::Open;
         let matters = |epoch: &Epoch| {
             !is_open(&epoch)
                 && epoch.may_have_writes()
-                && (epoch.was_missed_by(&report.runs) || epoch.was_missed_by(own_runs))
+                && (epoch.was_missed_by(&report.processes) || epoch.was_missed_by(own_processes))
         };
-        let lacks_record = log.progress().any(|(run, mine)| {
-            let theirs = report.position(run);
-            let is_forgotten = theirs == 0 && run.started <= report.horizon;
+        let lacks_record = log.progress().any(|(process, mine)| {
+            let theirs = report.position(process);
+            let is_forgotten = theirs == 0 && process.started <= report.horizon;
             theirs < mine.position
                 && (theirs < end_of(mine.trimmed) && !is_forgotten
-                    || log.after(run, theirs).any(matters))
+                    || log.after(process, theirs).any(matters))
         });
         // One node with a broken link must not set the serving ones against each other.
         let counts = |epoch: &&Epoch| epoch.id.writer == me || !self.facts.executes;
@@ -160,7 +160,7 @@ impl Contact {
             .last_of_each()
             .filter(is_open)
             .filter(counts)
-            .any(|epoch| epoch.may_have_writes() && epoch.was_missed_by(&report.runs));
+            .any(|epoch| epoch.may_have_writes() && epoch.was_missed_by(&report.processes));
         let since = self.trusted_from.unwrap_or(report.sequence);
         self.trusted_from = (!lacks_record && !is_left_out).then_some(since);
     }
@@ -170,7 +170,7 @@ impl Contact {
         self.trusted_from.is_some()
             && epoch.state == EpochState::Open
             && !epoch.terms.journaled.is_empty()
-            && self.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
+            && self.heard().is_some_and(|report| epoch.was_missed_by(&report.processes))
     }
 
     /// Stops taking the values that are on their way.
@@ -184,16 +184,16 @@ impl Contact {
     }
 
     /// A node whose values have never been taken has its first sync still to do.
-    pub(super) fn ask_for_refill(&mut self) {
-        self.refills += u64::from(self.has_taken_values);
+    pub(super) fn ask_for_resync(&mut self) {
+        self.resyncs += u64::from(self.has_taken_values);
     }
 
-    pub(super) fn has_heard_of_refills(&self) -> bool {
-        self.refills == self.refills_at_start
+    pub(super) fn has_heard_of_resyncs(&self) -> bool {
+        self.resyncs == self.resyncs_at_start
             || self
                 .told
                 .as_ref()
-                .is_some_and(|told| told.is_answered && told.terms.refills == self.refills)
+                .is_some_and(|told| told.is_answered && told.terms.resyncs == self.resyncs)
     }
 
     /// Completes the report for this node, if one is due.
@@ -204,7 +204,7 @@ impl Contact {
         now: Timestamp,
     ) -> Option<EpochReport> {
         let terms = &mut report.terms;
-        terms.refills = self.refills;
+        terms.resyncs = self.resyncs;
         terms.is_present = self.facts.is_present;
         terms.takes_values &= self.trusted_from.is_some();
         if self.heard().is_some_and(|heard| heard.terms.is_present) {
@@ -227,7 +227,7 @@ impl Contact {
                 sequence: report.sequence,
                 at: now,
                 terms: report.terms,
-                standing: report.standing.clone(),
+                history: report.history.clone(),
                 log_changes: log.changes(),
                 is_answered: false,
             });
@@ -238,10 +238,16 @@ impl Contact {
         Some(report)
     }
 
-    fn has_news(&self, report: &EpochReport, me: RunId, log: &EpochLog, now: Timestamp) -> bool {
+    fn has_news(
+        &self,
+        report: &EpochReport,
+        me: ProcessId,
+        log: &EpochLog,
+        now: Timestamp,
+    ) -> bool {
         let Some(told) = &self.told else { return true };
         let has_paused = now >= told.at.after_ms(REPORT_PAUSE_MS);
-        if told.terms != report.terms || told.standing != report.standing {
+        if told.terms != report.terms || told.history != report.history {
             return true;
         }
         if !told.is_answered {
@@ -255,15 +261,16 @@ impl Contact {
 
     fn wanted_records<'a>(
         &'a self,
-        me: RunId,
+        me: ProcessId,
         log: &'a EpochLog,
     ) -> impl Iterator<Item = &'a Epoch> {
         self.heard.iter().flat_map(move |heard| {
             let all = heard.terms.wants_all.then(|| log.progress()).into_iter().flatten();
             let own = (!heard.terms.wants_all).then(|| (me, log.progress_of(me)));
-            let runs =
-                all.chain(own).filter(move |&(run, mine)| mine.continues(heard.position(run)));
-            runs.flat_map(|(run, _)| log.after(run, heard.position(run)))
+            let processes = all
+                .chain(own)
+                .filter(move |&(process, mine)| mine.continues(heard.position(process)));
+            processes.flat_map(|(process, _)| log.after(process, heard.position(process)))
         })
     }
 }

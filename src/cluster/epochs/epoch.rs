@@ -20,7 +20,7 @@ pub struct Epoch {
 
 /// One process of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RunId {
+pub struct ProcessId {
     /// The node.
     pub node: NodeId,
     /// The generation with which the process started.
@@ -31,7 +31,7 @@ pub struct RunId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EpochId {
     /// The process that writes in it.
-    pub writer: RunId,
+    pub writer: ProcessId,
     /// Counts the epochs of that process, from one.
     pub number: u32,
 }
@@ -40,9 +40,9 @@ pub struct EpochId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochTerms {
     /// The other processes that get every write to the slots that they keep, in order.
-    pub present: Vec<RunId>,
+    pub present: Vec<ProcessId>,
     /// The process with the second copy of the journal.
-    pub keeper: Option<RunId>,
+    pub witness: Option<ProcessId>,
     /// The slots whose writes enter the journal.
     pub journaled: SlotList,
     /// The writer's other slots. Any of their keys may have been written.
@@ -61,11 +61,12 @@ pub enum EpochState {
 }
 
 impl Epoch {
-    /// Whether a store with these runs may lack writes of the epoch.
-    pub(super) fn was_missed_by(&self, runs: &[RunId]) -> bool {
-        !runs
-            .iter()
-            .any(|run| *run == self.id.writer || self.terms.present.binary_search(run).is_ok())
+    /// Whether a store with these processes may lack writes of the epoch.
+    pub(super) fn was_missed_by(&self, processes: &[ProcessId]) -> bool {
+        let was_there = |process: &ProcessId| {
+            *process == self.id.writer || self.terms.present.binary_search(process).is_ok()
+        };
+        !processes.iter().any(was_there)
     }
 
     pub(super) fn may_have_writes(&self) -> bool {

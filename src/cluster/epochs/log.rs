@@ -1,21 +1,21 @@
 //! The epochs that one node knows of. Those of each writer are learnt in order, so a version vector says
 //! which ones another node lacks.
 
-use super::epoch::{Epoch, RunId, end_of};
+use super::epoch::{Epoch, ProcessId, end_of};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The records of all writers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EpochLog {
-    runs: BTreeMap<RunId, RunRecords>,
+    processes: BTreeMap<ProcessId, WriterRecords>,
     bytes: usize,
     changes: u64,
-    /// The latest start of a run that has been forgotten altogether.
+    /// The latest start of a process that has been forgotten altogether.
     horizon: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct RunRecords {
+struct WriterRecords {
     trimmed: u32,
     /// Only the last one may not be closed.
     epochs: VecDeque<Epoch>,
@@ -23,7 +23,7 @@ struct RunRecords {
 
 /// How much a node knows of one writer's epochs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RunProgress {
+pub struct WriterProgress {
     /// The last stage of the last epoch that the node has accounted for.
     pub position: u64,
     /// It no longer has the records up to this number.
@@ -31,16 +31,16 @@ pub struct RunProgress {
 }
 
 /// Beyond this many writers, those without records are forgotten. Every report lists all of them.
-pub const RUNS_MAX: usize = 4096;
+pub const WRITERS_MAX: usize = 4096;
 
-impl RunRecords {
-    fn progress(&self) -> RunProgress {
+impl WriterRecords {
+    fn progress(&self) -> WriterProgress {
         let position = self.epochs.back().map_or(end_of(self.trimmed), Epoch::position);
-        RunProgress { position, trimmed: self.trimmed }
+        WriterProgress { position, trimmed: self.trimmed }
     }
 }
 
-impl RunProgress {
+impl WriterProgress {
     /// Whether the node has the record that follows a position.
     pub(super) fn continues(self, position: u64) -> bool {
         (end_of(self.trimmed)..self.position).contains(&position)
@@ -56,39 +56,41 @@ impl EpochLog {
         self.bytes
     }
 
-    pub(super) fn progress(&self) -> impl Iterator<Item = (RunId, RunProgress)> {
-        self.runs.iter().map(|(&run, records)| (run, records.progress()))
+    pub(super) fn progress(&self) -> impl Iterator<Item = (ProcessId, WriterProgress)> {
+        self.processes.iter().map(|(&process, records)| (process, records.progress()))
     }
 
-    pub(super) fn position(&self, run: RunId) -> u64 {
-        self.progress_of(run).position
+    pub(super) fn position(&self, process: ProcessId) -> u64 {
+        self.progress_of(process).position
     }
 
-    pub(super) fn progress_of(&self, run: RunId) -> RunProgress {
-        self.runs.get(&run).map(RunRecords::progress).unwrap_or_default()
+    pub(super) fn progress_of(&self, process: ProcessId) -> WriterProgress {
+        self.processes.get(&process).map(WriterRecords::progress).unwrap_or_default()
     }
 
     /// Whether another node knows more of a writer, and that still matters.
-    pub(super) fn is_behind(&self, run: RunId, theirs: RunProgress) -> bool {
-        let position = self.position(run);
+    pub(super) fn is_behind(&self, process: ProcessId, theirs: WriterProgress) -> bool {
+        let position = self.position(process);
         let is_forgotten = position == 0
-            && run.started <= self.horizon
+            && process.started <= self.horizon
             && theirs.position == end_of(theirs.trimmed);
         position < theirs.position && !is_forgotten
     }
 
-    pub(super) fn last_of(&self, run: RunId) -> Option<&Epoch> {
-        self.runs.get(&run)?.epochs.back()
+    pub(super) fn last_of(&self, process: ProcessId) -> Option<&Epoch> {
+        self.processes.get(&process)?.epochs.back()
     }
 
     pub(super) fn last_of_each(&self) -> impl Iterator<Item = &Epoch> {
-        self.runs.values().filter_map(|records| records.epochs.back())
+        self.processes.values().filter_map(|records| records.epochs.back())
     }
 
-    pub(super) fn after(&self, run: RunId, position: u64) -> impl Iterator<Item = &Epoch> {
-        self.runs.get(&run).into_iter().flat_map(move |RunRecords { epochs, .. }| {
-            epochs.range(epochs.partition_point(|epoch| epoch.position() <= position)..)
-        })
+    pub(super) fn after(&self, process: ProcessId, position: u64) -> impl Iterator<Item = &Epoch> {
+        self.processes.get(&process).into_iter().flat_map(
+            move |WriterRecords { epochs, .. }| {
+                epochs.range(epochs.partition_point(|epoch| epoch.position() <= position)..)
+            },
+        )
     }
 
     /// Adds a record if it is the next one of its writer, or a later stage of the last.
@@ -97,7 +99,7 @@ impl EpochLog {
         if !follows.contains(&self.position(epoch.id.writer)) {
             return false;
         }
-        let epochs = &mut self.runs.entry(epoch.id.writer).or_default().epochs;
+        let epochs = &mut self.processes.entry(epoch.id.writer).or_default().epochs;
         if let Some(earlier) = epochs.back().filter(|last| last.id == epoch.id) {
             self.bytes -= earlier.bytes();
             epochs.pop_back();
@@ -110,23 +112,25 @@ impl EpochLog {
 
     /// The first record of each writer, if it is closed.
     pub(super) fn first_closed(&self) -> impl Iterator<Item = &Epoch> {
-        self.runs
+        self.processes
             .values()
             .filter_map(|records| records.epochs.front())
             .filter(|epoch| epoch.is_closed())
     }
 
     /// Does without a writer's records up to this number, whether they are here or not.
-    pub(super) fn trim(&mut self, run: RunId, number: u32) {
-        let records = self.runs.entry(run).or_default();
+    pub(super) fn trim(&mut self, process: ProcessId, number: u32) {
+        let records = self.processes.entry(process).or_default();
         records.trimmed = number.max(records.trimmed);
         let count = records.epochs.partition_point(|epoch| epoch.id.number <= number);
         self.bytes -= records.epochs.drain(..count).map(|epoch| epoch.bytes()).sum::<usize>();
         self.changes += 1;
-        if self.runs.len() > RUNS_MAX {
-            let empty = self.runs.iter().filter(|(_, records)| records.epochs.is_empty());
-            if let Some(oldest) = empty.map(|(&run, _)| run).min_by_key(|run| run.started) {
-                self.runs.remove(&oldest);
+        if self.processes.len() > WRITERS_MAX {
+            let empty = self.processes.iter().filter(|(_, records)| records.epochs.is_empty());
+            if let Some(oldest) =
+                empty.map(|(&process, _)| process).min_by_key(|process| process.started)
+            {
+                self.processes.remove(&oldest);
                 self.horizon = self.horizon.max(oldest.started);
             }
         }

@@ -1,11 +1,11 @@
 //! One node's part in the rules, as a state machine.
 
 use super::contact::{Contact, PeerFacts, REPORT_PAUSE_MS};
-use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, RunId, SlotList, end_of};
+use super::epoch::{Epoch, EpochId, EpochState, EpochTerms, ProcessId, SlotList, end_of};
+use super::history::{NodeHistory, PeerHistories, PeerHistory, QuarantineEnd, Timeline};
 use super::journal::Journal;
 use super::log::EpochLog;
-use super::report::{EpochReport, OWN_RUNS_MAX, PeerTerms};
-use super::standing::{Founding, NodeStanding, PeerStanding, Standings, Waking};
+use super::report::{EpochReport, OWN_PROCESSES_MAX, PeerTerms};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ pub const RETENTION: Duration = Duration::from_secs(600);
 
 /// The epochs that a node knows of, its own open epoch, and what it has heard from the live nodes.
 ///
-/// After any input, call [`Epochs::advance`], put the new [`Epochs::trust`] in force, and apply the doubts.
+/// After any input, call [`Epochs::advance`], put the new [`Epochs::trust`] in force, and apply the cleanups.
 /// Only then may [`Epochs::poll_reports`] tell other nodes that this one has accounted for them.
 #[derive(Clone, Debug)]
 pub struct Epochs {
-    me: RunId,
+    me: ProcessId,
     /// The processes that have had this store, up to this one.
-    runs: Vec<RunId>,
+    processes: Vec<ProcessId>,
     /// How long the writer of an open epoch has to get in touch.
     patience: Duration,
     log: EpochLog,
@@ -36,24 +36,24 @@ pub struct Epochs {
     recorded_bytes: u64,
     /// Since when this node has lacked records that no live node has.
     gap_since: Option<Timestamp>,
-    /// The journals of which this node is the keeper.
+    /// The journals of which this node is the witness.
     kept: BTreeMap<EpochId, Journal>,
     /// The epochs that aren't closed and whose writers aren't live, and since when.
     orphans: BTreeMap<EpochId, Timestamp>,
     /// The open epochs during which this node has trusted an absent one.
     bridged: BTreeMap<EpochId, Bridge>,
     contacts: BTreeMap<NodeId, Contact>,
-    /// Where a new contact starts to count its refills: above all contacts that have ended. The other node
+    /// Where a new contact starts to count its resyncs: above all contacts that have ended. The other node
     /// may not have noticed the break, and may have begun a sync on the old terms. It then repeats it.
-    first_refills: u64,
-    founding: Option<Founding>,
-    peers: Standings,
-    asleep_since: Option<Timestamp>,
+    first_resyncs: u64,
+    timeline: Option<Timeline>,
+    peers: PeerHistories,
+    quarantined_since: Option<Timestamp>,
     is_unheard: bool,
     sequence: u64,
-    /// Answers to the reports up to this one are from before the node last fell asleep.
-    slept_at_sequence: u64,
-    doubts: Vec<Doubt>,
+    /// Answers to the reports up to this one are from before the last quarantine.
+    quarantined_at_sequence: u64,
+    cleanups: Vec<Cleanup>,
     facts: OwnFacts,
     is_informed: bool,
     /// Nothing can be due before this time, unless there is an input.
@@ -89,20 +89,20 @@ pub struct OwnFacts {
 
 /// What a node has to do to the items that it has now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Doubt {
-    /// Neither serve nor send those of these slots, or of all, until the doubt is settled.
-    Hide(DoubtCause, Option<SlotList>),
+pub enum Cleanup {
+    /// Neither serve nor send those of these slots, or of all, until the same cause settles them.
+    Hide(CleanupCause, Option<SlotList>),
     /// Drop those in this journal, and those in these slots, or in all. If the cause has hidden items,
     /// the slots apply only to them, and the others are shown again.
-    Settle(DoubtCause, Arc<Journal>, Option<SlotList>),
+    Settle(CleanupCause, Arc<Journal>, Option<SlotList>),
     /// Hide or drop them for an epoch that the node has bridged, but only in the slots that have been
     /// [contested](super::Origins::contested_slots).
     Contest {
-        /// The cause of the doubt.
+        /// Its cause.
         epoch: EpochId,
         /// When the node began to bridge it.
         since: Timestamp,
-        /// Without it, the slots are hidden. With it, the doubt is settled.
+        /// Without it, the slots are hidden. With it, that ends.
         journal: Option<Arc<Journal>>,
         /// The slots to hide or to drop.
         slots: SlotList,
@@ -111,11 +111,11 @@ pub enum Doubt {
 
 /// Why items may have been overwritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DoubtCause {
+pub enum CleanupCause {
     /// The node was absent from this epoch, or has taken values from one that was.
     Missed(EpochId),
     /// It has stalled or restarted, and may not have heard of all epochs.
-    Slept,
+    Quarantine,
     /// No live node has the records of some epochs any more.
     Trimmed,
 }
@@ -123,10 +123,10 @@ pub enum DoubtCause {
 impl Epochs {
     /// The state of a new store.
     #[must_use]
-    pub fn new(me: RunId, patience: Duration) -> Self {
+    pub fn new(me: ProcessId, patience: Duration) -> Self {
         Self {
             me,
-            runs: vec![me],
+            processes: vec![me],
             patience,
             log: EpochLog::default(),
             own: None,
@@ -137,14 +137,14 @@ impl Epochs {
             orphans: BTreeMap::new(),
             bridged: BTreeMap::new(),
             contacts: BTreeMap::new(),
-            founding: None,
-            first_refills: 0,
-            peers: Standings::new(),
-            asleep_since: None,
+            timeline: None,
+            first_resyncs: 0,
+            peers: PeerHistories::new(),
+            quarantined_since: None,
             is_unheard: false,
             sequence: 0,
-            slept_at_sequence: 0,
-            doubts: Vec::new(),
+            quarantined_at_sequence: 0,
+            cleanups: Vec::new(),
             facts: OwnFacts::default(),
             is_informed: false,
             idle_until: Timestamp::default(),
@@ -152,35 +152,42 @@ impl Epochs {
     }
 
     /// What has to be saved with the items, hidden ones included. It closes this node's epoch and those
-    /// that it is the keeper of, so the node must not take any more keys for their journals.
+    /// that it is the witness of, so the node must not take any more keys for their journals.
     #[must_use]
     pub fn save(&self) -> EpochReport {
         let mut closed = self.clone();
         closed.close();
-        for epoch in self.log.last_of_each().filter(|epoch| epoch.terms.keeper == Some(self.me)) {
+        for epoch in self.log.last_of_each().filter(|epoch| epoch.terms.witness == Some(self.me)) {
             // A closed record counts as applied, and it is too late to drop any items.
-            let casts_doubt = epoch.was_missed_by(&self.runs)
+            let needs_cleanup = epoch.was_missed_by(&self.processes)
                 || self.bridged.get(&epoch.id).is_some_and(|bridge| bridge.is_confirmed);
-            if !casts_doubt {
+            if !needs_cleanup {
                 closed.abandon(epoch.id.writer);
             }
         }
         let mut saved = closed.draft();
-        saved.standing.sleeper_peers = Some(closed.peers);
+        saved.history.awaited_peers = Some(closed.peers);
         saved.progress = closed.log.progress().collect();
-        saved.epochs =
-            saved.progress.keys().flat_map(|&run| closed.log.after(run, 0)).cloned().collect();
+        saved.epochs = saved
+            .progress
+            .keys()
+            .flat_map(|&process| closed.log.after(process, 0))
+            .cloned()
+            .collect();
         saved
     }
 
     /// Continues with the store of an earlier process.
     pub fn restore(&mut self, saved: EpochReport, now: Timestamp) {
-        self.runs =
-            [&saved.runs[saved.runs.len().saturating_sub(OWN_RUNS_MAX - 1)..], &[self.me]].concat();
-        self.founding = saved.standing.founding;
-        self.peers = saved.standing.sleeper_peers.unwrap_or_default();
-        for (run, progress) in saved.progress {
-            self.log.trim(run, progress.trimmed);
+        self.processes = [
+            &saved.processes[saved.processes.len().saturating_sub(OWN_PROCESSES_MAX - 1)..],
+            &[self.me],
+        ]
+        .concat();
+        self.timeline = saved.history.timeline;
+        self.peers = saved.history.awaited_peers.unwrap_or_default();
+        for (process, progress) in saved.progress {
+            self.log.trim(process, progress.trimmed);
         }
         for epoch in &saved.epochs {
             if epoch.is_closed() {
@@ -189,7 +196,7 @@ impl Epochs {
                 self.learn(epoch);
             }
         }
-        self.fall_asleep(now);
+        self.enter_quarantine(now);
     }
 
     // Rule 1: record.
@@ -197,7 +204,7 @@ impl Epochs {
     /// Closes this node's epoch, and opens the next one.
     pub fn open(&mut self, terms: EpochTerms, now: Timestamp) {
         self.close();
-        self.founding.get_or_insert(Founding(now.unix_ms()));
+        self.timeline.get_or_insert(Timeline(now.unix_ms()));
         let id = EpochId {
             writer: self.me,
             number: (self.log.position(self.me) / end_of(1)) as u32 + 1,
@@ -224,7 +231,7 @@ impl Epochs {
             self.unshared_keys.extend(&journal.keys);
             #[expect(
                 clippy::stable_sort_primitive,
-                reason = "it merges sorted runs in linear time"
+                reason = "it merges sorted processes in linear time"
             )]
             self.unshared_keys.sort();
         }
@@ -272,9 +279,11 @@ impl Epochs {
         self.log.last_of(self.me).is_none_or(|last| self.awaited().all(|contact| contact.has(last)))
     }
 
-    /// A present node never doubts an epoch. Without the record, it could take old values from an absent one.
+    /// A present node drops nothing for an epoch. Without the record, it could take old values from an absent one.
     fn is_known_to_present(&self, epoch: &Epoch) -> bool {
-        let knows = |run: &RunId| self.contacts.get(&run.node).is_some_and(|live| live.has(epoch));
+        let knows = |process: &ProcessId| {
+            self.contacts.get(&process.node).is_some_and(|live| live.has(epoch))
+        };
         epoch.terms.present.iter().all(knows)
     }
 
@@ -287,7 +296,7 @@ impl Epochs {
         self.own_epoch().is_some() && self.own.as_mut().is_some_and(|own| own.journal.add(&keys))
     }
 
-    /// Adds a flushed prefix to this node's journal, if it has one. That needs no keeper, because every
+    /// Adds a flushed prefix to this node's journal, if it has one. That needs no witness, because every
     /// node that takes part in the flush does the same.
     pub fn journal_flush(&mut self, prefix: &[u8], now: Timestamp) {
         while let Some(own) = &mut self.own
@@ -298,20 +307,22 @@ impl Epochs {
         }
     }
 
-    /// The keeper for this node's next epoch: the next live node, and one that executes if possible.
+    /// The witness for this node's next epoch: the next live node, and one that executes if possible.
     #[must_use]
-    pub fn next_keeper(&self) -> Option<RunId> {
-        let runs =
-            self.awaited().filter_map(|contact| Some((contact.run()?, contact.facts.executes)));
-        runs.min_by_key(|&(run, executes)| (!executes, run < self.me)).map(|(run, _)| run)
+    pub fn next_witness(&self) -> Option<ProcessId> {
+        let processes =
+            self.awaited().filter_map(|contact| Some((contact.process()?, contact.facts.executes)));
+        processes
+            .min_by_key(|&(process, executes)| (!executes, process < self.me))
+            .map(|(process, _)| process)
     }
 
-    /// Adds keys to another node's journal, as its keeper. Returns false if that takes a new epoch.
-    pub fn keep(&mut self, id: EpochId, keeper: RunId, keys: &[KeyHash]) -> bool {
+    /// Adds keys to another node's journal, as its witness. Returns false if that takes a new epoch.
+    pub fn keep(&mut self, id: EpochId, witness: ProcessId, keys: &[KeyHash]) -> bool {
         let is_open = self.log.position(id.writer) < end_of(id.number);
-        keeper == self.me
+        witness == self.me
             && is_open
-            && self.run_of(id.writer.node) == Some(id.writer)
+            && self.process_of(id.writer.node) == Some(id.writer)
             && self.kept.entry(id).or_default().add(keys)
     }
 
@@ -336,19 +347,19 @@ impl Epochs {
             live.iter().map(|&(node, facts)| (node, facts.generation)).collect();
         for (node, contact) in &before {
             if generations.get(node) != Some(&contact.facts.generation) {
-                self.first_refills = self.first_refills.max(contact.refills() + 1);
+                self.first_resyncs = self.first_resyncs.max(contact.resyncs() + 1);
             }
         }
         for &(node, facts) in live {
             let mut contact = before
                 .remove(&node)
                 .filter(|known| known.facts.generation == facts.generation)
-                .unwrap_or_else(|| Contact::new(self.first_refills));
+                .unwrap_or_else(|| Contact::new(self.first_resyncs));
             contact.facts = facts;
             self.contacts.insert(node, contact);
         }
-        for run in before.values().filter_map(Contact::run) {
-            self.abandon(run);
+        for process in before.values().filter_map(Contact::process) {
+            self.abandon(process);
         }
         self.stir();
     }
@@ -375,22 +386,22 @@ impl Epochs {
             return false;
         };
         let epochs = mem::take(&mut report.epochs);
-        let NodeStanding { founding, slept_at, .. } = report.standing;
-        let known = self.peers.entry(sender).or_insert(PeerStanding { founding, slept_at });
-        known.founding = known.founding.into_iter().chain(founding).min();
-        if self.asleep_since.is_none() {
-            *known = PeerStanding { founding, slept_at };
+        let NodeHistory { timeline, quarantined_at, .. } = report.history;
+        let known = self.peers.entry(sender).or_insert(PeerHistory { timeline, quarantined_at });
+        known.timeline = known.timeline.into_iter().chain(timeline).min();
+        if self.quarantined_since.is_none() {
+            *known = PeerHistory { timeline, quarantined_at };
         }
-        let wants_refill = contact.receive(report, self.me);
+        let wants_resync = contact.receive(report, self.me);
         for epoch in &epochs {
             self.learn(epoch);
         }
         self.stir();
-        wants_refill
+        wants_resync
     }
 
     /// Draws the conclusions from the inputs so far, and returns what the store has to do.
-    pub fn advance(&mut self, now: Timestamp) -> Vec<Doubt> {
+    pub fn advance(&mut self, now: Timestamp) -> Vec<Cleanup> {
         if now >= self.idle_until {
             self.end_orphans(now);
             self.contacts.values_mut().for_each(|contact| contact.compare_with(&self.log));
@@ -400,7 +411,7 @@ impl Epochs {
             }
             let has_heard_all = has_all_answers && self.answers_ahead().next().is_none();
             if has_heard_all && !self.is_unheard {
-                self.try_to_wake(now);
+                self.try_to_leave_quarantine(now);
             }
             self.forget_lost_peers();
             let is_left_out = |epoch: &Epoch| {
@@ -410,7 +421,7 @@ impl Epochs {
                     .is_some_and(|writer| !writer.facts.executes && !writer.facts.is_awaited);
                 epoch.state == EpochState::Open
                     && epoch.may_have_writes()
-                    && epoch.was_missed_by(&self.runs)
+                    && epoch.was_missed_by(&self.processes)
                     && !is_harmless
             };
             self.is_informed = has_heard_all && !self.log.last_of_each().any(is_left_out);
@@ -422,7 +433,12 @@ impl Epochs {
             let journaling: Vec<&Epoch> =
                 self.log.last_of_each().filter(|epoch| !epoch.terms.journaled.is_empty()).collect();
             for contact in self.contacts.values_mut() {
-                contact.update_trust(&self.log, self.me, &self.runs, self.slept_at_sequence);
+                contact.update_trust(
+                    &self.log,
+                    self.me,
+                    &self.processes,
+                    self.quarantined_at_sequence,
+                );
                 for epoch in journaling.iter().filter(|epoch| contact.is_trusted_despite(epoch)) {
                     let bridge = self.bridged.entry(epoch.id).or_insert(Bridge {
                         since: now,
@@ -434,7 +450,7 @@ impl Epochs {
             }
         }
 
-        mem::take(&mut self.doubts)
+        mem::take(&mut self.cleanups)
     }
 
     /// Whether there has been an input since the last reports were taken.
@@ -453,7 +469,10 @@ impl Epochs {
         let draft = self.draft();
         // One source at a time, so that a node which returns doesn't get each journal from everybody.
         let has_more = |report: &&EpochReport| {
-            report.progress.iter().any(|(&run, theirs)| theirs.continues(self.log.position(run)))
+            report
+                .progress
+                .iter()
+                .any(|(&process, theirs)| theirs.continues(self.log.position(process)))
         };
         let source = self.answers_ahead().find(has_more).and_then(EpochReport::sender);
         let poll = |(&node, contact): (&NodeId, &mut Contact)| {
@@ -473,8 +492,8 @@ impl Epochs {
 
     /// The process of a live node, once it has reported.
     #[must_use]
-    pub fn run_of(&self, node: NodeId) -> Option<RunId> {
-        self.contacts.get(&node)?.run()
+    pub fn process_of(&self, node: NodeId) -> Option<ProcessId> {
+        self.contacts.get(&node)?.process()
     }
 
     /// What a live node has last said to this one.
@@ -530,7 +549,8 @@ impl Epochs {
             .filter(|epoch| !epoch.is_closed() && epoch.id.writer != self.me);
         for id in unclosed.map(|epoch| epoch.id).collect::<Vec<_>>() {
             let contact = self.contacts.get(&id.writer.node);
-            if contact.is_some_and(|live| live.run().is_none_or(|run| run == id.writer)) {
+            if contact.is_some_and(|live| live.process().is_none_or(|process| process == id.writer))
+            {
                 continue;
             }
             let since = before.remove(&id).unwrap_or(now);
@@ -541,8 +561,8 @@ impl Epochs {
             let Some(epoch) = self.log.last_of(id.writer).filter(|epoch| !epoch.is_closed()) else {
                 continue;
             };
-            let is_gone = |run: RunId| {
-                self.is_replaced(run)
+            let is_gone = |process: ProcessId| {
+                self.is_replaced(process)
                     && !self
                         .contacts
                         .values()
@@ -550,16 +570,16 @@ impl Epochs {
                         .any(|report| report.position(id.writer) > epoch.position())
             };
             if now >= since + RETENTION
-                || is_gone(id.writer) && epoch.terms.keeper.is_none_or(is_gone)
+                || is_gone(id.writer) && epoch.terms.witness.is_none_or(is_gone)
             {
                 self.learn(&epoch.written_off());
             } else if self.is_journal_out_of_reach(epoch)
-                && !epoch.was_missed_by(&self.runs)
+                && !epoch.was_missed_by(&self.processes)
                 && let Some(bridge) = self.bridged.get_mut(&id).filter(|bridge| bridge.is_confirmed)
                 && !mem::replace(&mut bridge.is_hiding, true)
             {
                 let slots = epoch.terms.slots();
-                self.doubts.push(Doubt::Contest {
+                self.cleanups.push(Cleanup::Contest {
                     epoch: id,
                     since: bridge.since,
                     journal: None,
@@ -575,25 +595,28 @@ impl Epochs {
         });
     }
 
-    /// Whether neither the writer of an epoch nor its keeper is there to send the journal.
+    /// Whether neither the writer of an epoch nor its witness is there to send the journal.
     fn is_journal_out_of_reach(&self, epoch: &Epoch) -> bool {
         epoch.state == EpochState::Abandoned
-            && epoch.terms.keeper.is_none_or(|keeper| self.live_run(keeper.node) != Some(keeper))
+            && epoch
+                .terms
+                .witness
+                .is_none_or(|witness| self.live_process(witness.node) != Some(witness))
     }
 
-    fn live_run(&self, node: NodeId) -> Option<RunId> {
-        if node == self.me.node { Some(self.me) } else { self.run_of(node) }
+    fn live_process(&self, node: NodeId) -> Option<ProcessId> {
+        if node == self.me.node { Some(self.me) } else { self.process_of(node) }
     }
 
-    fn is_replaced(&self, run: RunId) -> bool {
-        self.live_run(run.node).is_some_and(|live| live != run)
+    fn is_replaced(&self, process: ProcessId) -> bool {
+        self.live_process(process.node).is_some_and(|live| live != process)
     }
 
-    fn abandon(&mut self, writer: RunId) {
+    fn abandon(&mut self, writer: ProcessId) {
         let Some(epoch) = self.log.last_of(writer).filter(|epoch| !epoch.is_closed()) else {
             return;
         };
-        let state = if epoch.terms.keeper == Some(self.me) || epoch.terms.journaled.is_empty() {
+        let state = if epoch.terms.witness == Some(self.me) || epoch.terms.journaled.is_empty() {
             EpochState::Closed(self.kept.remove(&epoch.id).unwrap_or_default().close())
         } else {
             EpochState::Abandoned
@@ -601,24 +624,24 @@ impl Epochs {
         self.learn(&epoch.with_state(state));
     }
 
-    // Rule 4: doubt.
+    // Rule 4: clean up.
 
     fn learn(&mut self, epoch: &Epoch) {
         self.stir();
         if !self.log.add(epoch) || epoch.state == EpochState::Open {
             return;
         }
-        let has_missed = epoch.was_missed_by(&self.runs);
+        let has_missed = epoch.was_missed_by(&self.processes);
         if epoch.may_have_writes() {
             for contact in self.contacts.values_mut() {
                 if has_missed
-                    || contact.heard().is_some_and(|report| epoch.was_missed_by(&report.runs))
+                    || contact.heard().is_some_and(|report| epoch.was_missed_by(&report.processes))
                 {
                     contact.distrust();
                 }
             }
         }
-        let cause = DoubtCause::Missed(epoch.id);
+        let cause = CleanupCause::Missed(epoch.id);
         if let EpochState::Closed(journal) = &epoch.state
             && let Some(Bridge { since, is_confirmed: true, .. }) = self.bridged.remove(&epoch.id)
             && !has_missed
@@ -630,55 +653,56 @@ impl Epochs {
                 SlotList::default()
             };
             let journal = Some(Arc::clone(journal));
-            self.doubts.push(Doubt::Contest { epoch: epoch.id, since, journal, slots });
+            self.cleanups.push(Cleanup::Contest { epoch: epoch.id, since, journal, slots });
         }
         if !has_missed {
             return;
         }
-        self.doubts.push(match &epoch.state {
+        self.cleanups.push(match &epoch.state {
             EpochState::Open | EpochState::Abandoned => {
-                Doubt::Hide(cause, Some(epoch.terms.slots()))
+                Cleanup::Hide(cause, Some(epoch.terms.slots()))
             }
             EpochState::Closed(journal) => {
-                Doubt::Settle(cause, Arc::clone(journal), Some(epoch.terms.unjournaled.clone()))
+                Cleanup::Settle(cause, Arc::clone(journal), Some(epoch.terms.unjournaled.clone()))
             }
         });
     }
 
     fn skip_trimmed_records(&mut self, now: Timestamp) {
-        let mut trimmed: BTreeMap<RunId, u32> = BTreeMap::new();
-        for (&run, &theirs) in self.answers_ahead().flat_map(|report| &report.progress) {
+        let mut trimmed: BTreeMap<ProcessId, u32> = BTreeMap::new();
+        for (&process, &theirs) in self.answers_ahead().flat_map(|report| &report.progress) {
             let has_next = |report: &EpochReport| {
                 report
                     .progress
-                    .get(&run)
-                    .is_some_and(|other| other.continues(self.log.position(run)))
+                    .get(&process)
+                    .is_some_and(|other| other.continues(self.log.position(process)))
             };
-            if self.log.is_behind(run, theirs) && !self.answers().any(has_next) {
-                trimmed.insert(run, theirs.trimmed);
+            if self.log.is_behind(process, theirs) && !self.answers().any(has_next) {
+                trimmed.insert(process, theirs.trimmed);
             }
         }
         self.gap_since = (!trimmed.is_empty()).then(|| self.gap_since.unwrap_or(now));
         // A writer keeps its records the longest, and nodes find each other one by one after a heal.
-        let may_turn_up =
-            trimmed.keys().all(|run| !self.answers().any(|report| report.runs.contains(run)));
+        let may_turn_up = trimmed
+            .keys()
+            .all(|process| !self.answers().any(|report| report.processes.contains(process)));
         if may_turn_up
-            && self.founding.is_some()
+            && self.timeline.is_some()
             && self.gap_since.is_some_and(|since| now < since + self.patience)
         {
             return;
         }
         let mut has_gap = false;
-        for (run, number) in trimmed {
-            if let Some(last) = self.log.last_of(run) {
+        for (process, number) in trimmed {
+            if let Some(last) = self.log.last_of(process) {
                 self.learn(&last.written_off());
             }
-            has_gap |= self.log.position(run) < end_of(number);
-            self.log.trim(run, number);
+            has_gap |= self.log.position(process) < end_of(number);
+            self.log.trim(process, number);
         }
         if has_gap {
             self.contacts.values_mut().for_each(Contact::distrust);
-            self.doubts.push(Doubt::Settle(DoubtCause::Trimmed, Arc::default(), None));
+            self.cleanups.push(Cleanup::Settle(CleanupCause::Trimmed, Arc::default(), None));
         }
     }
 
@@ -701,7 +725,7 @@ impl Epochs {
         self.bridged_epochs().next().is_some()
     }
 
-    /// The epochs that may end in a [`Doubt::Contest`], each with the time that it would name. Until then,
+    /// The epochs that may end in a [`Cleanup::Contest`], each with the time that it would name. Until then,
     /// this node must not pass on the items of their contested slots, because the receiver would keep them.
     pub fn bridged_epochs(&self) -> impl Iterator<Item = (&Epoch, Timestamp)> {
         self.bridged.iter().filter_map(|(id, bridge)| {
@@ -712,99 +736,100 @@ impl Epochs {
         })
     }
 
-    /// The earliest time that a [`Doubt::Contest`] for the open epochs may name.
+    /// The earliest time that a [`Cleanup::Contest`] for the open epochs may name.
     #[must_use]
     pub fn bridged_since(&self) -> Option<Timestamp> {
         self.bridged.values().map(|bridge| bridge.since).min()
     }
 
     /// Asks some nodes to sync this one again.
-    pub fn ask_for_refills(&mut self, is_asked: impl Fn(NodeId) -> bool) {
+    pub fn ask_for_resyncs(&mut self, is_asked: impl Fn(NodeId) -> bool) {
         self.contacts
             .iter_mut()
             .filter(|(node, _)| is_asked(**node))
-            .for_each(|(_, contact)| contact.ask_for_refill());
+            .for_each(|(_, contact)| contact.ask_for_resync());
         self.stir();
     }
 
     /// Whether the nodes that were asked for a sync have heard of it.
     #[must_use]
-    pub fn are_refills_heard(&self) -> bool {
-        self.awaited().all(Contact::has_heard_of_refills)
+    pub fn are_resyncs_heard(&self) -> bool {
+        self.awaited().all(Contact::has_heard_of_resyncs)
     }
 
-    // Rule 6: wake.
+    // Rule 6: quarantine.
 
     /// Call it when the others may have taken this node for dead although no link was cut, and before it
     /// hears that any of them is down.
-    pub fn fall_asleep(&mut self, now: Timestamp) {
-        self.slept_at_sequence = self.sequence;
+    pub fn enter_quarantine(&mut self, now: Timestamp) {
+        self.quarantined_at_sequence = self.sequence;
         for contact in self.contacts.values_mut() {
             contact.start_over();
             contact.distrust();
         }
         self.is_informed = false;
         if !self.peers.is_empty() {
-            self.asleep_since = Some(now);
-            self.doubts.push(Doubt::Hide(DoubtCause::Slept, None));
+            self.quarantined_since = Some(now);
+            self.cleanups.push(Cleanup::Hide(CleanupCause::Quarantine, None));
         }
         self.stir();
     }
 
-    /// Keeps this node asleep while the others don't count on it, because it has withdrawn or is shutting down.
+    /// Keeps this node in quarantine while the others don't count on it, because it has withdrawn or is shutting down.
     pub fn set_unheard(&mut self, is_unheard: bool, now: Timestamp) {
         if mem::replace(&mut self.is_unheard, is_unheard) != is_unheard {
-            self.fall_asleep(now);
+            self.enter_quarantine(now);
         }
     }
 
-    /// Whether this node sleeps, or a peer that it cannot wake. A peer that has yet to answer counts if it
-    /// `may_sleep`.
+    /// Whether this node is in quarantine, or a peer that it cannot release. A peer that has yet to answer counts if it
+    /// `may_be_quarantined`.
     #[must_use]
-    pub fn has_sleepers(&self, may_sleep: impl Fn(NodeId) -> bool) -> bool {
-        let sleeps = |(&node, contact): (&NodeId, &Contact)| {
-            let Some(answer) = contact.answer_after(self.me, self.slept_at_sequence) else {
-                return may_sleep(node);
+    pub fn has_quarantined(&self, may_be_quarantined: impl Fn(NodeId) -> bool) -> bool {
+        let is_quarantined = |(&node, contact): (&NodeId, &Contact)| {
+            let Some(answer) = contact.answer_after(self.me, self.quarantined_at_sequence) else {
+                return may_be_quarantined(node);
             };
-            answer.standing.sleeper_peers.is_some() && answer.standing.founding != self.founding
+            answer.history.awaited_peers.is_some() && answer.history.timeline != self.timeline
         };
-        self.asleep_since.is_some() || self.contacts.iter().any(sleeps)
+        self.quarantined_since.is_some() || self.contacts.iter().any(is_quarantined)
     }
 
-    fn try_to_wake(&mut self, now: Timestamp) {
-        if let Some(since) = self.asleep_since {
+    fn try_to_leave_quarantine(&mut self, now: Timestamp) {
+        if let Some(since) = self.quarantined_since {
             let own = self.draft();
             let reports: Vec<&EpochReport> = self.answers().chain([&own]).collect();
-            // A node without a founding has never served, and has nothing to lose.
-            let waking =
-                self.founding.map_or(Waking::GiveUp, |_| Waking::of(self.founding, &reports));
-            let dropped = match waking {
-                Waking::Wake => Some(SlotList::default()),
-                Waking::Wait if now < since + RETENTION => return,
-                Waking::Wait | Waking::GiveUp => {
-                    self.founding = self.founding.map(|Founding(before)| {
-                        Founding(now.unix_ms().max(before.saturating_add(1)))
+            // A node without a timeline has never served, and has nothing to lose.
+            let end = self
+                .timeline
+                .map_or(QuarantineEnd::GiveUp, |_| QuarantineEnd::of(self.timeline, &reports));
+            let dropped = match end {
+                QuarantineEnd::Release => Some(SlotList::default()),
+                QuarantineEnd::Wait if now < since + RETENTION => return,
+                QuarantineEnd::Wait | QuarantineEnd::GiveUp => {
+                    self.timeline = self.timeline.map(|Timeline(before)| {
+                        Timeline(now.unix_ms().max(before.saturating_add(1)))
                     });
                     None
                 }
             };
-            self.doubts.push(Doubt::Settle(DoubtCause::Slept, Arc::default(), dropped));
-            self.asleep_since = None;
+            self.cleanups.push(Cleanup::Settle(CleanupCause::Quarantine, Arc::default(), dropped));
+            self.quarantined_since = None;
         }
-        let awake = self
+        let current = self
             .answers()
-            .map(|report| &report.standing)
-            .filter(|standing| standing.sleeper_peers.is_none());
-        self.founding = awake.filter_map(|standing| standing.founding).chain(self.founding).min();
+            .map(|report| &report.history)
+            .filter(|history| history.awaited_peers.is_none());
+        self.timeline = current.filter_map(|history| history.timeline).chain(self.timeline).min();
     }
 
-    /// A sleeper forgets none, because they may have served after it.
+    /// A quarantined node forgets none, because they may have served after it.
     fn forget_lost_peers(&mut self) {
-        if self.asleep_since.is_none() {
+        if self.quarantined_since.is_none() {
             self.peers.retain(|peer, _| {
                 self.contacts
                     .get(&peer.node)
-                    .is_some_and(|live| live.run().is_none_or(|run| run == *peer))
+                    .is_some_and(|live| live.process().is_none_or(|process| process == *peer))
             });
         }
     }
@@ -814,25 +839,26 @@ impl Epochs {
     }
 
     fn answers(&self) -> impl Iterator<Item = &EpochReport> {
-        self.awaited().filter_map(|contact| contact.answer_after(self.me, self.slept_at_sequence))
+        self.awaited()
+            .filter_map(|contact| contact.answer_after(self.me, self.quarantined_at_sequence))
     }
 
     /// The answers of the nodes that have records which this one lacks.
     fn answers_ahead(&self) -> impl Iterator<Item = &EpochReport> {
         let ahead = self.awaited().filter(|contact| contact.is_ahead_of(&self.log));
-        ahead.filter_map(|contact| contact.answer_after(self.me, self.slept_at_sequence))
+        ahead.filter_map(|contact| contact.answer_after(self.me, self.quarantined_at_sequence))
     }
 
     /// What all reports have in common.
     pub(super) fn draft(&self) -> EpochReport {
         let OwnFacts { ring, takes_values } = self.facts;
         EpochReport {
-            runs: self.runs.clone(),
+            processes: self.processes.clone(),
             sequence: self.sequence,
-            standing: NodeStanding {
-                founding: self.founding,
-                sleeper_peers: self.asleep_since.map(|_| self.peers.clone()),
-                slept_at: self.asleep_since.map(|_| self.slept_at_sequence),
+            history: NodeHistory {
+                timeline: self.timeline,
+                awaited_peers: self.quarantined_since.map(|_| self.peers.clone()),
+                quarantined_at: self.quarantined_since.map(|_| self.quarantined_at_sequence),
             },
             terms: PeerTerms { ring, takes_values, ..PeerTerms::default() },
             horizon: self.log.horizon(),
@@ -841,7 +867,7 @@ impl Epochs {
     }
 
     #[cfg(test)]
-    pub(super) fn position(&self, writer: RunId) -> u64 {
+    pub(super) fn position(&self, writer: ProcessId) -> u64 {
         self.log.position(writer)
     }
 

@@ -1,41 +1,41 @@
 //! The one message that nodes exchange about epochs. It describes a state, so it may be lost or repeated.
 
-use super::epoch::{Epoch, RunId};
-use super::log::RunProgress;
-use super::standing::NodeStanding;
+use super::epoch::{Epoch, ProcessId};
+use super::history::NodeHistory;
+use super::log::WriterProgress;
 use std::collections::BTreeMap;
 
 /// What one node tells another. With all its records, it is also what a warm file keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EpochReport {
     /// The processes that have had the sender's store, of which the last is the sender.
-    pub runs: Vec<RunId>,
+    pub processes: Vec<ProcessId>,
     /// Counts the reports of that process. Its copies carry the count from before they were read.
     pub sequence: u64,
     /// The sender and the sequence of the last report that has arrived from the receiver.
-    pub echo: Option<(RunId, u64)>,
+    pub echo: Option<(ProcessId, u64)>,
     /// Whether the receiver has to answer with a report of its own.
     pub wants_reply: bool,
-    /// Whether the sender is awake, and in which cluster.
-    pub standing: NodeStanding,
+    /// The sender's timeline, and whether it is in quarantine.
+    pub history: NodeHistory,
     /// What the sender has to say to this receiver.
     pub terms: PeerTerms,
     /// The epochs that the sender has accounted for.
-    pub progress: BTreeMap<RunId, RunProgress>,
-    /// It has also accounted for, and forgotten, the runs without records that started up to this time.
+    pub progress: BTreeMap<ProcessId, WriterProgress>,
+    /// It has also accounted for, and forgotten, the processes without records that started up to this time.
     pub horizon: u64,
     /// Some records that the receiver lacks.
     pub epochs: Vec<Epoch>,
 }
 
 /// A store answers to the IDs of this many of its latest processes.
-pub const OWN_RUNS_MAX: usize = 8;
+pub const OWN_PROCESSES_MAX: usize = 8;
 
 /// The part of a report that is sent as soon as it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerTerms {
     /// Rises when the sender has dropped items, or may have turned values away, that a sync can bring back.
-    pub refills: u64,
+    pub resyncs: u64,
     /// The ring that the sender follows, as long as the receiver doesn't count it as present.
     pub ring: Option<u64>,
     /// Whether the sender counts the receiver as present.
@@ -47,11 +47,11 @@ pub struct PeerTerms {
 }
 
 impl EpochReport {
-    pub(super) fn sender(&self) -> Option<RunId> {
-        self.runs.last().copied()
+    pub(super) fn sender(&self) -> Option<ProcessId> {
+        self.processes.last().copied()
     }
 
-    pub(super) fn position(&self, run: RunId) -> u64 {
-        self.progress.get(&run).map_or(0, |progress| progress.position)
+    pub(super) fn position(&self, process: ProcessId) -> u64 {
+        self.progress.get(&process).map_or(0, |progress| progress.position)
     }
 }

@@ -352,15 +352,15 @@ impl Controller {
             let what = MemberChangeKind::Returned;
             let change = MemberChange { node: self.info().node, generation, what, cause };
             self.out.push(ControlEffect::LogMember(change, self.info().name.clone()));
-            self.follower.doubt_ring();
+            self.follower.distrust_ring();
             return self.reconciler.rejoin_after_partition(generation, &mut self.out);
         }
         // If this node has just stalled, it may simply have missed the join.
-        if let Some(stranger) = self.reconciler.known().serving_stranger(event)
+        if let Some(peer) = self.reconciler.known().served_apart(event)
             && self.authority.may_execute(now)
         {
             // That starts a dispute, which decides who has to catch up.
-            self.reconciler.declare_down(stranger, Cause::ServedApart, now, &mut self.out)?;
+            self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
         } else if let Some(peer) = self.reconciler.known().down_except_in_gossip(event) {
             self.out.push(ControlEffect::DeclareDown(peer));
         }
@@ -378,7 +378,7 @@ impl Controller {
             return Ok(());
         }
         // Otherwise this node would serve again at once, by the ring of its own cluster.
-        self.follower.doubt_ring();
+        self.follower.distrust_ring();
         self.reconciler.transition(LifecycleInput::Rejoin, &mut self.out)
     }
 
@@ -519,8 +519,8 @@ impl Controller {
                 self.out.reply(link, ControlReply::Accept(call));
             }
             ControlMessage::Epochs(report) => self.reconciler.handle_epoch_report(peer, *report),
-            ControlMessage::KeepJournal { call, epoch, keeper, keys } => {
-                let is_kept = self.reconciler.epochs_mut().keep(epoch, keeper, &keys);
+            ControlMessage::WitnessJournal { call, epoch, witness, keys } => {
+                let is_kept = self.reconciler.epochs_mut().keep(epoch, witness, &keys);
                 self.out.reply(
                     link,
                     if is_kept { ControlReply::Accept(call) } else { ControlReply::Refuse(call) },

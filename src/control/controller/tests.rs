@@ -187,7 +187,7 @@ fn rings(controller: &Controller, phase: RingPhase, other: u64) -> RingState {
     RingState {
         phase,
         new,
-        ring_epoch: known.ring_epoch + 1,
+        revision: known.revision + 1,
         coordinator: NodeId(other),
         ..known.clone()
     }
@@ -224,15 +224,10 @@ fn a_ring_that_is_sent_again_is_not_planned_again() {
     controller.follower.follow(ring.clone());
     controller.advance_ring_follower().unwrap();
     let built = controller.poll_ring_build().unwrap().build();
-    controller
-        .follower
-        .follow(RingState { coordinator_epoch: ring.coordinator_epoch + 1, ..ring.clone() });
+    controller.follower.follow(RingState { ballot: ring.ballot + 1, ..ring.clone() });
     controller.handle_built_rings(built).unwrap();
     assert_eq!(applied_ring(&controller), (RingPhase::Fill, Some(NodeId(2))));
-    assert_eq!(
-        controller.reconciler.known().rings().unwrap().coordinator_epoch,
-        ring.coordinator_epoch + 1
-    );
+    assert_eq!(controller.reconciler.known().rings().unwrap().ballot, ring.ballot + 1);
     assert!(controller.poll_ring_build().is_none());
 }
 
@@ -243,7 +238,7 @@ fn a_ring_that_is_only_named_is_not_followed_and_one_of_another_seed_is_refused(
         let rings = &ringcached_wire::encode_rings(rings, known);
         message(&Message::ApplyPhase(ringcached_wire::ApplyPhase { call: Some(5), rings }))
     };
-    let write = RingState { coordinator_epoch: 2, ..rings(&controller, RingPhase::Write, OTHER.0) };
+    let write = RingState { ballot: 2, ..rings(&controller, RingPhase::Write, OTHER.0) };
     let names = [&write.old, &write.new].map(Ring::fingerprint);
     for (known, is_followed) in [(&names[..], false), (&names[..1], true)] {
         assert!(controller.handle_frame(&link, &phase(&write, known), NOW).unwrap());

@@ -8,7 +8,7 @@ use crate::knowledge::Knowledge;
 use crate::reconciler::Reconciler;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_cluster::{
-    CoordinatorInput, EpochOrder, Member, NodeInfo, NodeState, OwnerInput, RingPhase, RingState,
+    CoordinatorInput, Member, NodeInfo, NodeState, OwnerInput, RevisionOrder, RingPhase, RingState,
     RingVersion,
 };
 use ringcached_protocol::item::Timestamp;
@@ -50,9 +50,9 @@ pub(crate) struct Coordinator {
     grace: Duration,
     /// Since when the ring has had an owner whose grace period is over.
     removal_due_at: Option<Timestamp>,
-    /// The highest epoch of a coordinator that other nodes answered with, and that coordinator.
+    /// The highest ballot of a coordinator that other nodes answered with, and that coordinator.
     seen: Option<(u64, NodeId)>,
-    /// The epoch of this coordinator in which all owners have applied one of its phases.
+    /// The ballot of this coordinator in which all owners have applied one of its phases.
     established: Option<u64>,
     /// How many hand-overs in a row timed out, and when the next one may start.
     timeouts: u32,
@@ -124,7 +124,7 @@ impl Coordinator {
 
     /// Whether the other side of a partition may have continued: one of its nodes has not sent its
     /// info yet, or serves and has not applied the ring of this node.
-    pub(crate) fn is_in_doubt(&self, follower: &RingFollower, known: &Knowledge) -> bool {
+    pub(crate) fn may_have_other_ring(&self, follower: &RingFollower, known: &Knowledge) -> bool {
         let may_differ = |(node, member): (NodeId, &Member)| {
             let follows = || self.has_applied(node, member.generation);
             let is_known = member.current_info().is_some();
@@ -170,10 +170,10 @@ impl Coordinator {
         }
         let Some(mine) = known.rings() else { return };
         if theirs.cluster == mine.cluster {
-            self.seen = self.seen.max(Some((theirs.coordinator_epoch, theirs.coordinator)));
+            self.seen = self.seen.max(Some((theirs.ballot, theirs.coordinator)));
         }
         if let Some(next) = mine.corrected_by(theirs, coordinator, self.seen) {
-            let has_missed_phases = mine.compare_epoch(&next) != EpochOrder::Next;
+            let has_missed_phases = mine.compare_revision(&next) != RevisionOrder::Next;
             follower.follow(next);
             if has_missed_phases {
                 follower.mark_phases_missed();
@@ -207,7 +207,7 @@ impl Coordinator {
             return;
         };
         if rings.version() != applied.version() {
-            reconciler.set_coordinator(rings.coordinator_epoch, me);
+            reconciler.set_coordinator(rings.ballot, me);
             self.reset_progress();
             reconciler.set_overdue_nodes(Vec::new());
         }
@@ -294,7 +294,7 @@ impl Coordinator {
                 && follower.has_finished_phase(reconciler)
                 && !must_pause;
         if peers.all(|(node, generation)| self.has_applied(node, generation)) {
-            self.established = Some(rings.coordinator_epoch);
+            self.established = Some(rings.ballot);
         }
         let is_removal_due = rings
             .old
@@ -319,10 +319,10 @@ impl Coordinator {
             live,
             ended: known.membership().ended(),
             is_acknowledged,
-            is_established: self.established == Some(rings.coordinator_epoch),
+            is_established: self.established == Some(rings.ballot),
             is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),
             has_majority: known.has_majority(Member::is_live),
-            has_sleepers: reconciler.recorder().epochs().has_sleepers(is_warm),
+            has_quarantined: reconciler.recorder().epochs().has_quarantined(is_warm),
         }
     }
 

@@ -118,21 +118,21 @@ impl Joiner {
         let known = reconciler.known();
         self.authority.is_in_service()
             && reconciler.takeover().have_leases_expired(known.rings())
-            && !coordinator.is_in_doubt(follower, known)
+            && !coordinator.may_have_other_ring(follower, known)
             && !known.has_unknown_owners()
     }
 
     /// Whether this node has searched long enough for a cluster, and has heard from all `others`.
     fn may_bootstrap(&self, others: &[NodeId], known: &Knowledge, now: Timestamp) -> bool {
         !self.awaits_seeds(known, now)
-            && !self.is_bootstrap_disputed(known)
+            && !self.is_bootstrap_blocked(known)
             && others.iter().all(|&node| known.synced_by(node).is_some())
     }
 
     /// Whether incompatible nodes keep this one from bootstrapping a cluster. Two clusters must not
     /// begin, so only nodes that are more than half of all may begin one, and only while none of
     /// the others serves.
-    fn is_bootstrap_disputed(&self, known: &Knowledge) -> bool {
+    fn is_bootstrap_blocked(&self, known: &Knowledge) -> bool {
         let membership = known.membership();
         let compatible = membership.live_others().len() + 1;
         let others = membership.live_incompatible().count();

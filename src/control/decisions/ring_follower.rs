@@ -65,7 +65,7 @@ pub(crate) struct RingFollower {
 enum RingTrust {
     Current,
     /// Others continued without this node during a partition.
-    Doubted {
+    Unconfirmed {
         /// The coordinators that have sent a ring since. Those that don't serve may be from the same side.
         senders: BTreeSet<NodeId>,
     },
@@ -160,8 +160,8 @@ impl RingFollower {
     }
 
     /// Records that other nodes may have a newer ring, until a serving coordinator sends one.
-    pub(crate) fn doubt_ring(&mut self) {
-        self.trust = RingTrust::Doubted { senders: BTreeSet::new() };
+    pub(crate) fn distrust_ring(&mut self) {
+        self.trust = RingTrust::Unconfirmed { senders: BTreeSet::new() };
     }
 
     /// The ring whose slots this node would ask for if it had to return.
@@ -212,7 +212,7 @@ impl RingFollower {
             out.reply(link, ControlReply::Refuse(call));
             return out.reply(link, ControlReply::NewerRing(rings.unwrap_or_default()));
         }
-        if let RingTrust::Doubted { senders } = &mut self.trust {
+        if let RingTrust::Unconfirmed { senders } = &mut self.trust {
             senders.insert(link.node());
         }
         let version = theirs.version();
@@ -236,7 +236,7 @@ impl RingFollower {
                     self.mark_phases_missed();
                 }
             }
-            _ => reconciler.set_coordinator(theirs.coordinator_epoch, theirs.coordinator),
+            _ => reconciler.set_coordinator(theirs.ballot, theirs.coordinator),
         }
     }
 
@@ -268,7 +268,7 @@ impl RingFollower {
             return Ok(None);
         };
         // Another coordinator may have sent the same ring since.
-        let applied = built.applied.with_coordinator(rings.coordinator_epoch, rings.coordinator);
+        let applied = built.applied.with_coordinator(rings.ballot, rings.coordinator);
         Ok(Some(ReadyPhase { rings, applied, transfers: built.transfers, has_missed_phases }))
     }
 
@@ -319,11 +319,11 @@ impl RingFollower {
         let fingerprint_before = reconciler.known().ring_fingerprint();
         self.is_refused = transfers.is_err();
         let transfers = transfers.unwrap_or_else(|flaw| {
-            out.push(ControlEffect::LogRefusedPlan(rings.ring_epoch, flaw));
+            out.push(ControlEffect::LogRefusedPlan(rings.revision, flaw));
             Vec::new()
         });
         let phase = rings.phase;
-        out.push(ControlEffect::LogRingPhase(phase, rings.ring_epoch));
+        out.push(ControlEffect::LogRingPhase(phase, rings.revision));
         if mem::take(&mut self.is_interrupted) || has_missed_phases {
             reconciler.forget_fill();
         }
@@ -352,7 +352,7 @@ impl RingFollower {
     }
 
     fn update_trust(&mut self, known: &Knowledge) {
-        if let RingTrust::Doubted { senders } = &self.trust
+        if let RingTrust::Unconfirmed { senders } = &self.trust
             && senders.iter().any(|&sender| known.membership().can_execute(sender))
             && known.has_info_of_all_live_peers()
         {

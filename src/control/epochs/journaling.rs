@@ -10,7 +10,7 @@ use ringcached_ring::KeyHash;
 use ringcached_store::IN_FLIGHT_MS;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The most keys in one message to the keeper. An empty journal always has room for them.
+/// The most keys in one message to the witness. An empty journal always has room for them.
 const KEPT_KEYS_MAX: usize = JOURNAL_KEYS_MAX / 4;
 
 /// The writes on their way into the journal, in order.
@@ -26,7 +26,7 @@ struct JournalBatch {
     keys: Vec<KeyHash>,
     calls: Vec<JournalWait>,
     since: Timestamp,
-    /// Set once they are in this node's journal: the call to the keeper, which counts as accepted if there is none.
+    /// Set once they are in this node's journal: the call to the witness, which counts as accepted if there is none.
     entered: Option<Answers>,
 }
 
@@ -69,11 +69,11 @@ impl Journaling {
                 epochs.open(full.terms.clone(), now);
             }
             let Some(epoch) = epochs.own_epoch() else { return };
-            let call = epoch.terms.keeper.map(|keeper| {
+            let call = epoch.terms.witness.map(|witness| {
                 let hashes = batch.keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
                 out.call(
-                    vec![keeper.node],
-                    ControlCall::KeepJournal { epoch: epoch.id, keeper, hashes },
+                    vec![witness.node],
+                    ControlCall::WitnessJournal { epoch: epoch.id, witness, hashes },
                     now,
                 )
             });
@@ -81,7 +81,7 @@ impl Journaling {
         }
     }
 
-    /// Whether the keeper has failed to take some keys.
+    /// Whether the witness has failed to take some keys.
     pub(crate) fn needs_new_epoch(&self) -> bool {
         let call = self.batches.front().and_then(|batch| batch.entered.as_ref());
         call.is_some_and(|call| call.is_complete() && !call.is_accepted())

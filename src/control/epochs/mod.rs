@@ -1,21 +1,21 @@
 //! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
-//! carries their reports and doubts to where they belong. `docs/epochs.md` has the rules.
+//! carries their reports and cleanups to where they belong. `docs/epochs.md` has the rules.
 
-mod attendance;
 mod journaling;
 mod minority;
+mod presence;
 
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::Lifecycle;
 use crate::reconciler::purging::Purging;
 use crate::transmit::ControlNotice;
-use attendance::Attendance;
 use journaling::Journaling;
 use minority::{Census, MinorityBudget};
+use presence::Presence;
 use ringcached_calls::Peers;
 use ringcached_cluster::epochs::{
-    EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, RunId, SlotList,
+    EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
 };
 use ringcached_cluster::{ClusterView, Fitness, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
@@ -40,14 +40,14 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 /// How often absences and old records are looked at.
 const REVIEW_MS: u64 = 1000;
 
-/// The pause between two epochs that are opened only because the keeper has failed.
+/// The pause between two epochs that are opened only because the witness has failed.
 const RETRY_MS: u64 = 100;
 
 /// Records in which slots this node writes, and without whom.
 pub(crate) struct EpochRecorder {
     handles: RecorderHandles,
     epochs: Epochs,
-    attendance: Attendance,
+    presence: Presence,
     journaling: Journaling,
     minority: MinorityBudget,
     /// The journaled and the other slots of the last terms, with their encodings.
@@ -59,12 +59,12 @@ pub(crate) struct EpochRecorder {
     /// Whether this side refuses writes and has none left to journal. Its epochs then claim no slots of
     /// absent nodes, who would lose them if the journal were lost.
     is_read_only: bool,
-    refills: u64,
+    resyncs: u64,
     opened_at: Timestamp,
     advanced_at: Timestamp,
     reviewed_at: Timestamp,
     /// After a stall this long, the others may have gone on without this node.
-    sleep_after: Duration,
+    stall_max: Duration,
 }
 
 /// What the recorder reads and changes outside the controller.
@@ -91,7 +91,7 @@ impl EpochRecorder {
         now: Timestamp,
     ) -> Self {
         let mut epochs =
-            Epochs::new(RunId { node: info.node, started: info.generation }, detection_time);
+            Epochs::new(ProcessId { node: info.node, started: info.generation }, detection_time);
         if let Some(saved) = saved {
             epochs.restore(saved, now);
         }
@@ -104,18 +104,18 @@ impl EpochRecorder {
         Self {
             handles,
             epochs,
-            attendance: Attendance::new(now),
+            presence: Presence::new(now),
             journaling: Journaling::default(),
             minority: MinorityBudget::default(),
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
             is_read_only: false,
-            refills: 0,
+            resyncs: 0,
             opened_at: now,
             advanced_at: now,
             reviewed_at: now,
-            sleep_after: detection_time * 3 / 4,
+            stall_max: detection_time * 3 / 4,
         }
     }
 
@@ -132,8 +132,8 @@ impl EpochRecorder {
         self.epochs.is_informed()
             && self.epochs.is_active()
             && !self.has_changed
-            && self.epochs.are_refills_heard()
-            && !self.handles.trust.has_turned_away(|node| self.attendance.is_present(node))
+            && self.epochs.are_resyncs_heard()
+            && !self.handles.trust.has_turned_away(|node| self.presence.is_present(node))
     }
 
     /// How many nodes have to serve for this one to take writes, as of the last advance.
@@ -147,14 +147,14 @@ impl EpochRecorder {
     }
 
     /// Asks some nodes to sync this one again.
-    pub(crate) fn ask_for_refills(&mut self, is_asked: impl Fn(NodeId) -> bool) {
-        self.refills += 1;
-        self.epochs.ask_for_refills(is_asked);
+    pub(crate) fn ask_for_resyncs(&mut self, is_asked: impl Fn(NodeId) -> bool) {
+        self.resyncs += 1;
+        self.epochs.ask_for_resyncs(is_asked);
     }
 
     /// How often this node has asked to be synced again.
-    pub(crate) fn refills(&self) -> u64 {
-        self.refills
+    pub(crate) fn resyncs(&self) -> u64 {
+        self.resyncs
     }
 
     /// Whether all live nodes have the journals of all writes so far.
@@ -170,8 +170,8 @@ impl EpochRecorder {
     }
 
     /// Call it when a node has a new generation.
-    pub(crate) fn dismiss(&mut self, node: NodeId, known: &Knowledge) {
-        self.attendance.dismiss(
+    pub(crate) fn mark_absent(&mut self, node: NodeId, known: &Knowledge) {
+        self.presence.mark_absent(
             |other| other == node,
             &self.handles.view.load(),
             known,
@@ -188,14 +188,14 @@ impl EpochRecorder {
             live.filter(|info| self.epochs.generation_of(info.node) != Some(info.generation));
         self.handles.trust.distrust(&unjudged.map(|info| info.node).collect::<Vec<_>>());
         let is_gone = |node| !gets_writes(node, view, known);
-        self.attendance.dismiss(
+        self.presence.mark_absent(
             is_gone,
             &self.handles.view.load(),
             known,
             self.handles.clock.now(),
         );
         if known.lifecycle().executes() {
-            let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
+            let of_absent = self.presence.slots_of_absent(view, &self.epochs, known);
             self.handles.journal.slots().add_all(&of_absent);
         }
         self.has_changed = true;
@@ -217,17 +217,17 @@ impl EpochRecorder {
         out: &mut EffectQueue,
     ) {
         let now = self.handles.clock.now();
-        if now >= mem::replace(&mut self.advanced_at, now) + self.sleep_after {
-            self.epochs.fall_asleep(now);
+        if now >= mem::replace(&mut self.advanced_at, now) + self.stall_max {
+            self.epochs.enter_quarantine(now);
         }
         let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
         self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
         let view = Arc::clone(&self.handles.view.load());
         self.update_contacts(known);
-        self.apply_doubts(known, purging, now);
+        self.apply_cleanups(known, purging, now);
         if self.update_own_epoch(&view, purging.kept_slots(), known, now, out) {
             self.update_contacts(known);
-            self.apply_doubts(known, purging, now);
+            self.apply_cleanups(known, purging, now);
         }
         self.journaling.release(&self.epochs, now);
 
@@ -255,7 +255,7 @@ impl EpochRecorder {
                     generation,
                     is_awaited,
                     executes,
-                    is_present: self.attendance.is_present(node),
+                    is_present: self.presence.is_present(node),
                 },
             )
         };
@@ -267,15 +267,15 @@ impl EpochRecorder {
         self.epochs.set_contacts(&contacts.map(facts).collect::<Vec<_>>());
     }
 
-    fn apply_doubts(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
+    fn apply_cleanups(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
         let trust = &self.handles.trust;
-        let doubts = self.epochs.advance(now);
+        let cleanups = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
         let turned_away = trust.take_turned_away();
         let mut has_dropped = false;
-        if !doubts.is_empty() {
-            trust.doubt_misses(now);
-            has_dropped = purging.apply(&doubts, known);
+        if !cleanups.is_empty() {
+            trust.withhold_misses(now);
+            has_dropped = purging.apply(&cleanups, known);
             // An absent node may have gained slots.
             self.has_changed = true;
         }
@@ -285,7 +285,7 @@ impl EpochRecorder {
         }
 
         if has_dropped || !turned_away.is_empty() {
-            self.ask_for_refills(|node| has_dropped || turned_away.contains(&node));
+            self.ask_for_resyncs(|node| has_dropped || turned_away.contains(&node));
         }
     }
 
@@ -300,13 +300,13 @@ impl EpochRecorder {
     ) -> bool {
         let mut newcomers = known.membership().live_others();
         newcomers.retain(|&node| {
-            !self.attendance.is_present(node)
+            !self.presence.is_present(node)
                 && known.is_linked(node)
                 && gets_writes(node, view, known)
         });
         // In this order: the writes that the admitted nodes have missed are in the queue by now.
         self.has_changed |=
-            self.attendance.admit(&newcomers, &self.epochs, known, &self.handles.work);
+            self.presence.admit(&newcomers, &self.epochs, known, &self.handles.work);
         let MissedWrites { keys, flushed_prefixes, missed_by, calls } = self.handles.journal.take();
         self.journaling.add_flushes(flushed_prefixes);
         self.journaling.add(&keys, calls, now);
@@ -317,21 +317,21 @@ impl EpochRecorder {
                 || missed_by.contains(&node)
                 || self.handles.peers.is_unreachable(node) && !known.is_linked(node)
         };
-        if has_stopped || self.attendance.is_any_present(is_gone) {
-            self.attendance.dismiss(is_gone, view, known, now);
+        if has_stopped || self.presence.is_any_present(is_gone) {
+            self.presence.mark_absent(is_gone, view, known, now);
             self.has_changed = true;
         }
         let is_read_only = self.handles.authority.lacks_write_quorum()
             && known.lifecycle().executes()
             && self.journaling.is_idle()
-            && known.membership().live_infos().all(|info| self.attendance.is_present(info.node));
+            && known.membership().live_infos().all(|info| self.presence.is_present(info.node));
         self.has_changed |= mem::replace(&mut self.is_read_only, is_read_only) != is_read_only;
         self.review(known, now);
 
         let own = self.epochs.own_epoch();
         let may_open = || {
             self.epochs.is_informed()
-                && newcomers.iter().all(|&node| self.attendance.is_present(node))
+                && newcomers.iter().all(|&node| self.presence.is_present(node))
         };
         let is_joining = known.lifecycle().join().is_some() && known.is_on_ring(known.me());
         let is_needed = known.lifecycle().executes()
@@ -339,13 +339,13 @@ impl EpochRecorder {
             || is_joining && !has_stopped && (own.is_some() || may_open());
         let has_failed = self.journaling.needs_new_epoch()
             && now >= self.opened_at.after_ms(RETRY_MS)
-            && self.epochs.next_keeper().is_none_or(|keeper| known.is_linked(keeper.node));
-        let has_other_keeper = own.is_some_and(|own| {
-            !own.terms.journaled.is_empty() && own.terms.keeper != self.epochs.next_keeper()
+            && self.epochs.next_witness().is_none_or(|witness| known.is_linked(witness.node));
+        let has_other_witness = own.is_some_and(|own| {
+            !own.terms.journaled.is_empty() && own.terms.witness != self.epochs.next_witness()
         });
         if !(mem::take(&mut self.has_changed)
             || has_failed
-            || has_other_keeper
+            || has_other_witness
             || is_needed != own.is_some())
         {
             return false;
@@ -358,7 +358,7 @@ impl EpochRecorder {
     }
 
     fn terms(&mut self, view: &ClusterView, kept: &SlotSet, known: &Knowledge) -> EpochTerms {
-        let of_absent = self.attendance.slots_of_absent(view, &self.epochs, known);
+        let of_absent = self.presence.slots_of_absent(view, &self.epochs, known);
         self.handles.journal.slots().replace(&of_absent);
         let unjournaled = kept.without(&of_absent);
         let journaled =
@@ -372,8 +372,8 @@ impl EpochRecorder {
             }
         }
         let [journaled, unjournaled] = self.slot_lists.each_ref().map(|(_, list)| list.clone());
-        let keeper = if journaled.is_empty() { None } else { self.epochs.next_keeper() };
-        EpochTerms { present: self.attendance.present(), keeper, journaled, unjournaled }
+        let witness = if journaled.is_empty() { None } else { self.epochs.next_witness() };
+        EpochTerms { present: self.presence.present(), witness, journaled, unjournaled }
     }
 
     fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
@@ -395,11 +395,11 @@ impl EpochRecorder {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
             self.handles.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
-            self.has_changed |= self.attendance.review(&self.epochs, known, now);
+            self.has_changed |= self.presence.review(&self.epochs, known, now);
             self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
             let bytes = self.log_bytes() as usize;
             self.epochs
-                .trim(if self.attendance.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
+                .trim(if self.presence.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
         }
     }
 }
@@ -409,7 +409,7 @@ impl fmt::Debug for EpochRecorder {
         f.debug_struct("EpochRecorder")
             .field("is_informed", &self.epochs.is_informed())
             .field("is_active", &self.epochs.is_active())
-            .field("present", &self.attendance.present())
+            .field("present", &self.presence.present())
             .field("trust", &self.epochs.trust().collect::<Vec<_>>())
             .finish_non_exhaustive()
     }

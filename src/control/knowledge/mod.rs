@@ -85,9 +85,9 @@ impl Knowledge {
     }
 
     /// Records that another coordinator sends the ring that this node already applies.
-    pub(crate) fn set_coordinator(&mut self, epoch: u64, coordinator: NodeId) {
+    pub(crate) fn set_coordinator(&mut self, ballot: u64, coordinator: NodeId) {
         self.applied =
-            self.applied.take().map(|applied| applied.with_coordinator(epoch, coordinator));
+            self.applied.take().map(|applied| applied.with_coordinator(ballot, coordinator));
     }
 
     /// Builds the view. Without a known ring, it has a ring of this node alone.
@@ -175,7 +175,7 @@ impl Knowledge {
     /// Tells the ring that this node applies from other phases, and from those of other sides.
     pub(crate) fn ring_id(&self) -> Option<u64> {
         let rings = self.rings()?;
-        let future = rings.new.fingerprint().rotate_left(1) ^ rings.ring_epoch;
+        let future = rings.new.fingerprint().rotate_left(1) ^ rings.revision;
         Some(self.ring_fingerprint() ^ future)
     }
 
@@ -252,7 +252,7 @@ impl Knowledge {
     ///
     /// Every live owner has to accept a node before it serves, so there was a partition between the two. Gossip
     /// finds no dispute if the peer has stalled or restarted meanwhile, because its generation is new.
-    pub(crate) fn serving_stranger(&self, event: &MemberEvent) -> Option<NodeGeneration> {
+    pub(crate) fn served_apart(&self, event: &MemberEvent) -> Option<NodeGeneration> {
         let info = match event {
             MemberEvent::NodeInfo(info) => info,
             MemberEvent::Alive(notice) | MemberEvent::Suspect(notice) => {
@@ -268,12 +268,12 @@ impl Knowledge {
                     && known.is_live()
                     && known.current_info().is_none()
         });
-        let is_stranger = is_new
+        let is_apart = is_new
             && node != self.me()
             && self.owns(node)
             && Capability::of(state) == Capability::Executes
             && self.lifecycle().executes();
-        is_stranger.then_some(NodeGeneration { node, generation })
+        is_apart.then_some(NodeGeneration { node, generation })
     }
 
     /// The peer that gossip reports as live, if this node declared it down before gossip had heard of it.

@@ -72,7 +72,7 @@ pub(crate) struct Reconciler {
     /// The receivers of this ring change's `fill`, for as long as a retry may rely on it.
     fill_receivers: Option<Vec<NodeId>>,
     recorder: EpochRecorder,
-    refills_at_announce: u64,
+    resyncs_at_announce: u64,
     fallback: Fallback,
     purging: Purging,
     rediscovery: Rediscovery,
@@ -125,7 +125,7 @@ impl Reconciler {
             takeover: wiring::takeover(parts, control, router, config),
             syncs: wiring::peer_syncs(parts, router, started),
             fill_receivers: None,
-            refills_at_announce: 0,
+            resyncs_at_announce: 0,
             fallback: Fallback::default(),
             purging: Purging::new(
                 &parts.store,
@@ -174,7 +174,7 @@ impl Reconciler {
 
     /// A peer accepts an announcement once it has synced this node, which says nothing of later syncs.
     pub(crate) fn has_asked_for_sync_since_announce(&self) -> bool {
-        self.recorder.refills() > self.refills_at_announce
+        self.recorder.resyncs() > self.resyncs_at_announce
     }
 
     pub(crate) fn recorder(&self) -> &EpochRecorder {
@@ -267,7 +267,7 @@ impl Reconciler {
             LifecycleEffect::Resume => self.authority.resume(),
             LifecycleEffect::Announce => self.known.own_mut().gossip_state(out),
             LifecycleEffect::CallPeers => {
-                self.refills_at_announce = self.recorder.refills();
+                self.resyncs_at_announce = self.recorder.resyncs();
                 let now = self.clock.now();
                 let peers = self.known.peers_to_call(now);
                 self.known.own_mut().call_peers(peers, &self.store, now, out);
@@ -461,7 +461,7 @@ impl Reconciler {
             }
             MemberChangeKind::Returned | MemberChangeKind::Found => {
                 self.rediscovery.found(node);
-                self.recorder.dismiss(node, &self.known);
+                self.recorder.mark_absent(node, &self.known);
                 // A node that was down may have kept links, which cannot outlive its generation. If
                 // the next view counted on them, the writes with copies on them would fail.
                 if let Some(peer) = self.peers.get(node) {
@@ -616,8 +616,8 @@ impl Reconciler {
     }
 
     /// Asks all other nodes to sync this one again.
-    pub(crate) fn ask_for_refills(&mut self) {
-        self.recorder.ask_for_refills(|_| true);
+    pub(crate) fn ask_for_resyncs(&mut self) {
+        self.recorder.ask_for_resyncs(|_| true);
     }
 
     /// Passes on what was written here while this node missed phases, and asks for what it has gained.
@@ -626,13 +626,13 @@ impl Reconciler {
         self.syncs.sync_all(&self.known);
         if fingerprint_before != self.known.ring_fingerprint() && self.known.owns(self.known.me()) {
             // Peers may have sent the new slots already, when this node had no use for them.
-            self.ask_for_refills();
+            self.ask_for_resyncs();
         }
     }
 
     /// Records that another coordinator sends the ring that this node already applies.
-    pub(crate) fn set_coordinator(&mut self, epoch: u64, coordinator: NodeId) {
-        self.known.set_coordinator(epoch, coordinator);
+    pub(crate) fn set_coordinator(&mut self, ballot: u64, coordinator: NodeId) {
+        self.known.set_coordinator(ballot, coordinator);
     }
 
     // The work on the data that the changes leave behind.
@@ -687,7 +687,7 @@ impl Reconciler {
 
     pub(crate) fn handle_epoch_report(&mut self, from: NodeGeneration, report: EpochReport) {
         if self.epochs_mut().handle_report(from.generation, report) {
-            self.syncs.refill(from.node);
+            self.syncs.resync(from.node);
         }
     }
 
@@ -701,7 +701,7 @@ impl Reconciler {
         }
         if self.purging.take_shown_items() {
             for node in self.known.membership().live_others() {
-                self.syncs.refill(node);
+                self.syncs.resync(node);
             }
         }
     }

@@ -1,11 +1,11 @@
 //! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
-//! and those that the epochs cast doubt on. They are retired at once, and a purge frees their memory.
+//! and those that the epochs name. They are retired at once, and a purge frees their memory.
 
 use super::owned_slots::OwnedSlots;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use ringcached_cluster::ClusterView;
-use ringcached_cluster::epochs::{Doubt, DoubtCause, Journal, SlotList};
+use ringcached_cluster::epochs::{Cleanup, CleanupCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
 use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_replication::{ClusterClock, Mirrors, Repairs, SharedView, Trust};
@@ -35,8 +35,8 @@ pub(crate) struct Purging {
     /// Borrowed slots that it has just given up without passing their items on.
     returned: SlotSet,
     owned: OwnedSlots,
-    may_have_strays: bool,
-    hidden: BTreeMap<DoubtCause, (Version, SlotSet)>,
+    may_have_leftovers: bool,
+    hidden: BTreeMap<CleanupCause, (Version, SlotSet)>,
     has_shown_items: bool,
     purge: Option<PurgeReason>,
     reported: [u64; DropReason::ALL.len()],
@@ -45,7 +45,7 @@ pub(crate) struct Purging {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PurgeReason {
     SlotsGivenUp,
-    Doubt,
+    Cleanup,
 }
 
 impl Purging {
@@ -71,7 +71,7 @@ impl Purging {
             borrowed: SlotSet::default(),
             returned: SlotSet::default(),
             owned: OwnedSlots::default(),
-            may_have_strays: false,
+            may_have_leftovers: false,
             hidden: BTreeMap::new(),
             has_shown_items: false,
             purge: None,
@@ -80,7 +80,7 @@ impl Purging {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.purge.is_none() && !self.may_have_strays
+        self.purge.is_none() && !self.may_have_leftovers
     }
 
     pub(crate) fn kept_slots(&self) -> &SlotSet {
@@ -89,7 +89,7 @@ impl Purging {
 
     /// Whether the store ignores some values of the slots that it keeps.
     pub(crate) fn is_dropping(&self) -> bool {
-        self.purge == Some(PurgeReason::Doubt)
+        self.purge == Some(PurgeReason::Cleanup)
     }
 
     /// Whether hidden items have come back since the last call. The other owners may lack them.
@@ -121,7 +121,7 @@ impl Purging {
             gained.insert_all(&borrowed.without(&self.borrowed));
         }
         self.retire_given_up(&gained);
-        self.may_have_strays |= !self.kept.without(&kept).is_empty();
+        self.may_have_leftovers |= !self.kept.without(&kept).is_empty();
         if !view.has_new_primaries() && !self.view.load().has_new_primaries() {
             self.returned.insert_all(&self.borrowed);
         }
@@ -139,10 +139,10 @@ impl Purging {
             self.purge = None;
             self.store.retirement().end_retirement();
             // A worker may have stored a copy by the old view just after its slot was retired.
-            self.may_have_strays = true;
+            self.may_have_leftovers = true;
             self.report_drops(out);
         }
-        if mem::take(&mut self.may_have_strays) {
+        if mem::take(&mut self.may_have_leftovers) {
             self.retire_given_up(&self.other_slots());
             self.returned = SlotSet::default();
         }
@@ -167,17 +167,17 @@ impl Purging {
     }
 
     /// Returns whether any item may have been dropped.
-    pub(crate) fn apply(&mut self, doubts: &[Doubt], known: &Knowledge) -> bool {
+    pub(crate) fn apply(&mut self, cleanups: &[Cleanup], known: &Knowledge) -> bool {
         let fence = self.store.versions().present_fence();
         let was_hiding = !self.hidden.is_empty();
         let mut changed = Journal::default();
         let mut has_dropped = false;
-        for doubt in doubts {
-            match doubt {
-                Doubt::Hide(cause, slots) => {
+        for cleanup in cleanups {
+            match cleanup {
+                Cleanup::Hide(cause, slots) => {
                     has_dropped |= self.hide(*cause, self.filled(slots.as_ref()), fence, known);
                 }
-                Doubt::Settle(cause, journal, slots) => {
+                Cleanup::Settle(cause, journal, slots) => {
                     changed.keys.extend_from_slice(&journal.keys);
                     changed.prefixes.extend_from_slice(&journal.prefixes);
                     let slots = if fence == Version::ZERO {
@@ -187,8 +187,8 @@ impl Purging {
                     };
                     has_dropped |= self.settle(*cause, &slots, fence, known);
                 }
-                Doubt::Contest { epoch, since, journal, slots } => {
-                    let cause = DoubtCause::Missed(*epoch);
+                Cleanup::Contest { epoch, since, journal, slots } => {
+                    let cause = CleanupCause::Missed(*epoch);
                     let contested = self.trust.contested_slots(epoch.writer.node, *since);
                     // Empty slots count too, because a worker may be about to store a value there.
                     let slots =
@@ -201,7 +201,7 @@ impl Purging {
                     changed.prefixes.extend_from_slice(&journal.prefixes);
                     if !contested.is_empty() && !journal.keys.is_empty() {
                         self.store.retirement().retire_keys_in(contested, &journal.keys);
-                        self.begin_purge(PurgeReason::Doubt);
+                        self.begin_purge(PurgeReason::Cleanup);
                         has_dropped = true;
                     }
                 }
@@ -209,7 +209,7 @@ impl Purging {
         }
         if !changed.is_empty() && fence > Version::ZERO {
             self.store.retirement().retire_keys(&changed.keys, &changed.prefixes);
-            self.begin_purge(PurgeReason::Doubt);
+            self.begin_purge(PurgeReason::Cleanup);
             has_dropped = true;
         }
         if was_hiding || !self.hidden.is_empty() {
@@ -223,7 +223,7 @@ impl Purging {
     /// Returns whether it has dropped the items instead.
     fn hide(
         &mut self,
-        cause: DoubtCause,
+        cause: CleanupCause,
         mut slots: SlotSet,
         fence: Version,
         known: &Knowledge,
@@ -235,10 +235,10 @@ impl Purging {
         has_dropped
     }
 
-    /// Drops these slots, as far as the cause has put them in doubt. Returns whether there were any.
+    /// Drops these slots, or as much of them as the cause has hidden. Returns whether there were any.
     fn settle(
         &mut self,
-        cause: DoubtCause,
+        cause: CleanupCause,
         slots: &SlotSet,
         fence: Version,
         known: &Knowledge,
@@ -287,7 +287,7 @@ impl Purging {
             } else {
                 self.store.retirement().retire(slots.iter(), up_to);
             }
-            self.begin_purge(PurgeReason::Doubt);
+            self.begin_purge(PurgeReason::Cleanup);
         }
         !slots.is_empty()
     }

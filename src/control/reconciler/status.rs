@@ -68,7 +68,7 @@ impl StatusBoard {
             info: Some(known.info().clone()),
             members: known.members().clone(),
             phase: known.rings().map(|rings| rings.phase),
-            epoch: known.rings().map(|rings| rings.ring_epoch),
+            revision: known.rings().map(|rings| rings.revision),
             settings: known.rings().map(RingState::settings),
             is_in_minority: !known.has_majority(Member::is_live),
             waits_for: waits_for(known),

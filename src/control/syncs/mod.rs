@@ -132,7 +132,7 @@ impl PeerSyncs {
     }
 
     /// Sends a node whatever it lacks of the slots that both keep.
-    pub(crate) fn refill(&mut self, node: NodeId) {
+    pub(crate) fn resync(&mut self, node: NodeId) {
         self.sync.catch_up(node, self.router.slots_kept_with(node));
     }
 

@@ -77,7 +77,7 @@ impl NamespaceWatch {
             // A primary that has heard of the change first was told that its items aren't wanted here.
             // A node that is still catching up leaves them to anti-entropy, or it would serve later.
             if *reconciler.known().lifecycle() == Lifecycle::Serving {
-                reconciler.ask_for_refills();
+                reconciler.ask_for_resyncs();
             }
         }
         self.table = table;

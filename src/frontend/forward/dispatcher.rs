@@ -259,7 +259,7 @@ impl Dispatcher {
         let Attempt { call, positions } = attempt;
         let numbers = &call.requests()[positions.clone()];
         let outcome = match call.poll(waker, self.worker.rpc().peers()) {
-            Some(outcome) if !self.is_disputed(outcome) => outcome,
+            Some(outcome) if !self.leaves_out_live_owner(outcome) => outcome,
             // The owner that was left out has won the dispute, and may lack these writes.
             Some(_) if !self.worker.router().executes(call.target().node) => &CallOutcome::Lost,
             _ => {
@@ -319,13 +319,13 @@ impl Dispatcher {
     ///
     /// Usually the news that the owner is down is only moments away. But a primary that was cut off
     /// has declared healthy owners down, and one of them may take over without the writes.
-    fn is_disputed(&self, outcome: &CallOutcome) -> bool {
+    fn leaves_out_live_owner(&self, outcome: &CallOutcome) -> bool {
         let left_out = outcome.replies().map_or(&[][..], Replies::left_out);
-        let is_disputed = left_out.iter().any(|&owner| self.worker.router().executes(owner));
-        if is_disputed {
+        let has_live_owner = left_out.iter().any(|&owner| self.worker.router().executes(owner));
+        if has_live_owner {
             self.clock.poll_again_soon();
         }
-        is_disputed
+        has_live_owner
     }
 
     /// Prepares for the next attempt at a request that may have been executed.

@@ -264,7 +264,7 @@ fn ring_report(overview: &Arc<ClusterOverview>, slots: &SlotSummary) -> Option<R
     let info = overview.info.as_ref()?;
     Some(RingReport {
         phase: overview.ring_phase()?.to_string(),
-        epoch: overview.epoch.unwrap_or(info.generation),
+        revision: overview.revision.unwrap_or(info.generation),
         waits_for: overview.phase_waits_for.iter().map(ToString::to_string).collect(),
         slots: slots.slots.into(),
         slots_with_too_few_copies: slots.too_few_copies.into(),

@@ -154,7 +154,7 @@ impl Replicator {
         }
     }
 
-    /// Journals a write on a node that knows no other, and so has no keeper to wait for.
+    /// Journals a write on a node that knows no other, and so has no witness to wait for.
     #[inline]
     pub(crate) fn journal_alone(&self, hash: KeyHash) {
         if !self.journal.slots().is_empty() {

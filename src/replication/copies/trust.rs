@@ -20,15 +20,15 @@ pub struct Trust {
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
     turned_away: Published<BTreeSet<NodeId>>,
-    /// The Unix time in milliseconds until which this node [doubts its misses](Trust::doubt_misses).
-    doubts_misses_until: AtomicU64,
+    /// The Unix time in milliseconds until which this node [withholds its misses](Trust::withhold_misses).
+    withholds_misses_until: AtomicU64,
     /// Whether this node hears two others that have lost each other.
     is_bridge: AtomicBool,
     /// By slot, because a bridge records the origin of every value.
     origins: [Mutex<Origins>; ORIGIN_SHARDS],
     bridged: Published<Vec<BridgedEpoch>>,
     /// Whether `bridged` has any epoch, which saves requests loading it. Unlike `is_bridge`, it stays
-    /// set until the doubts are applied.
+    /// set until the cleanups are applied.
     has_bridged: AtomicBool,
 }
 
@@ -46,7 +46,7 @@ const ORIGIN_SHARDS: usize = 32;
 
 /// Long enough for the reports by which two nodes come to trust each other again. A real miss is delayed
 /// by at most this much, and only while its primary doesn't answer.
-const DOUBTFUL_MISSES_MS: u64 = 1000;
+const WITHHELD_MISSES_MS: u64 = 1000;
 
 impl Trust {
     /// The sequence of this node's last reports. Read it before the items that are sent with it.
@@ -68,20 +68,20 @@ impl Trust {
         let admits = from.is_some_and(|from| sequence >= from);
         if !admits && !self.turned_away.load().contains(&node) {
             self.turned_away.update(|nodes| nodes.insert(node));
-            self.doubt_misses(now);
+            self.withhold_misses(now);
         }
         admits
     }
 
     /// Call it before this node drops or turns away values that their primary may still have. That
     /// happens as two nodes get back in touch, when reads are likely to be hedged.
-    pub fn doubt_misses(&self, now: Timestamp) {
-        self.doubts_misses_until.fetch_max(now.unix_ms() + DOUBTFUL_MISSES_MS, Ordering::AcqRel);
+    pub fn withhold_misses(&self, now: Timestamp) {
+        self.withholds_misses_until.fetch_max(now.unix_ms() + WITHHELD_MISSES_MS, Ordering::AcqRel);
     }
 
     /// Whether this node must not report a miss in place of the primary.
-    pub(crate) fn doubts_misses(&self, now: Timestamp) -> bool {
-        now.unix_ms() < self.doubts_misses_until.load(Ordering::Acquire)
+    pub(crate) fn withholds_misses(&self, now: Timestamp) -> bool {
+        now.unix_ms() < self.withholds_misses_until.load(Ordering::Acquire)
     }
 
     /// Whether this node hears two others that have lost each other.
@@ -91,7 +91,7 @@ impl Trust {
     }
 
     /// Like [`Trust::admits`], but first records the origin of the value. If an epoch closes meanwhile,
-    /// either its doubt covers the slot, or the value is turned away.
+    /// either its cleanup covers the slot, or the value is turned away.
     #[cold]
     pub(crate) fn admits_rival(
         &self,
@@ -137,7 +137,7 @@ impl Trust {
         })
     }
 
-    /// Call it after the doubts are applied.
+    /// Call it after the cleanups are applied.
     pub fn set_bridged_epochs(&self, epochs: &Epochs) {
         let ids = epochs.bridged_epochs().map(|(epoch, _)| epoch.id);
         if ids.eq(self.bridged.load().iter().map(|epoch| epoch.id)) {
@@ -160,7 +160,7 @@ impl Trust {
     /// Has this node bridge an epoch of node 2, during which node 3 sends it a value in this slot.
     #[cfg(test)]
     pub(crate) fn contest(&self, slot: u32, now: Timestamp) {
-        let writer = ringcached_cluster::epochs::RunId { node: NodeId(2), started: 1 };
+        let writer = ringcached_cluster::epochs::ProcessId { node: NodeId(2), started: 1 };
         let id = EpochId { writer, number: 1 };
         self.publish_bridged(vec![BridgedEpoch { id, since: now, journaled_slots: vec![slot] }]);
         self.admits_rival(NodeId(3), 0, slot, now);
@@ -189,7 +189,7 @@ impl Trust {
         trusted
     }
 
-    /// Call it before the doubts are applied, so that no dropped value is stored again.
+    /// Call it before the cleanups are applied, so that no dropped value is stored again.
     pub fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>, is_bridge: bool) {
         // The flag covers both the old peers and the new ones while they change.
         self.is_bridge.fetch_or(is_bridge, Ordering::AcqRel);
@@ -209,7 +209,7 @@ impl Trust {
         }
     }
 
-    /// Call it after the doubts are applied.
+    /// Call it after the cleanups are applied.
     pub fn set_own_sequence(&self, sequence: u64) {
         self.own_sequence.store(sequence, Ordering::Release);
     }
@@ -233,12 +233,12 @@ mod tests {
     }
 
     #[test]
-    fn misses_are_doubted_for_a_second_after_the_first_value_is_turned_away() {
+    fn misses_are_withheld_for_a_second_after_the_first_value_is_turned_away() {
         let trust = Trust::default();
         let at = Timestamp::from_unix_ms;
-        assert!(!trust.doubts_misses(at(0)));
+        assert!(!trust.withholds_misses(at(0)));
         assert!(!trust.admits(NodeId(1), 1, at(0)) && !trust.admits(NodeId(1), 1, at(500)));
-        assert_eq!([999, 1000].map(|ms| trust.doubts_misses(at(ms))), [true, false]);
+        assert_eq!([999, 1000].map(|ms| trust.withholds_misses(at(ms))), [true, false]);
     }
 
     #[test]

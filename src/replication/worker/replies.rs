@@ -194,18 +194,18 @@ impl<'a> ReplyBuilder<'a> {
                 request.reads() && router.owns(placed) && router.has_read_lease(placed)
             }
             Role::HedgedRead => {
-                request.reads() && router.may_read_copy(placed) && !self.is_doubtful_miss(request)
+                request.reads() && router.may_read_copy(placed) && !self.is_unreliable_miss(request)
             }
         }
     }
 
     /// Whether this owner lacks an item that it is not meant to have, or may just have dropped.
-    fn is_doubtful_miss(&self, request: &Request<'_>) -> bool {
+    fn is_unreliable_miss(&self, request: &Request<'_>) -> bool {
         let copies = self
             .worker
             .namespaces
             .table(|table| table.policy(table.of_key(request.key.bytes())).copies);
-        (copies == Copies::One || self.worker.trust.doubts_misses(self.worker.now()))
+        (copies == Copies::One || self.worker.trust.withholds_misses(self.worker.now()))
             && self.executor.peek(request.key).is_none()
     }
 

@@ -4,11 +4,11 @@ use crate::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
     EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
     ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected, Invalidate,
-    KeepJournal, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms,
-    NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
-    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
-    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
-    WriteAttempt, WriteId, WriteTag, append_frame,
+    KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms, NamespacesNotice,
+    OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
+    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
+    SampledAccesses, SyncAnswer, SyncDone, TargetProgress, WitnessJournal, WriteAttempt, WriteId,
+    WriteTag, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -123,7 +123,7 @@ fn replies() -> Vec<Reply<&'static [u8]>> {
 
 /// One message of each kind and its bytes, which must never change.
 fn golden() -> Vec<(Message<'static>, &'static str)> {
-    let applied = PhaseApplied { coordinator_epoch: 2, coordinator: 300, ring_epoch: 7 };
+    let applied = PhaseApplied { ballot: 2, coordinator: 300, revision: 7 };
     vec![
         (
             execute(Role::Primary, requests()),
@@ -291,10 +291,10 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::Refill(RecentReads { hashes: b"hash" }), r"\x06\x00\x00\x00\x19\x04hash"),
         (
-            Message::KeepJournal(KeepJournal {
+            Message::WitnessJournal(KeepJournal {
                 call: 7,
                 writer_started: 1,
-                keeper_started: 2,
+                witness_started: 2,
                 number: 3,
                 hashes: b"h",
             }),

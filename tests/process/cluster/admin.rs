@@ -41,7 +41,7 @@ fn members_are_listed_with_all_addresses() {
             (&reply["cluster"], &reply["node_id"]),
             (&"ringcached".into(), &node.ready()["node_id"])
         );
-        assert!(reply["ring"]["epoch"].as_u64().unwrap() > 1, "{reply}");
+        assert!(reply["ring"]["revision"].as_u64().unwrap() > 1, "{reply}");
         assert_eq!(reply["members"].as_array().unwrap().len(), 3);
         for (number, other) in cluster.iter().enumerate() {
             let seen = member(node, &format!("node-{number}")).unwrap();

@@ -1018,7 +1018,7 @@ impl World {
             }
             ControlEffect::LogRingPhase(phase, count) => {
                 self.nodes[number].phase = Some(*phase);
-                self.trace(&format!("node-{number} follows ring epoch {count}, {phase}"));
+                self.trace(&format!("node-{number} follows revision {count}, {phase}"));
             }
             ControlEffect::LogRefusedPlan(..)
             | ControlEffect::LogPhaseWait(_)

@@ -60,8 +60,8 @@ impl Ranks {
 /// Hashes the state of a cluster, so that equal states with other epochs and generations count as
 /// one.
 struct StateHasher<'a, H> {
-    epoch: u64,
-    coordinator_epoch: u64,
+    revision: u64,
+    ballot: u64,
     generations: [Ranks; NODES],
     sequences: [Ranks; NODES],
     times: Ranks,
@@ -73,8 +73,7 @@ impl<H: Hasher> StateHasher<'_, H> {
         let RingState { cluster, coordinator, phase, .. } = ring;
         let rings = [ring.old.fingerprint(), ring.new.fingerprint()];
         let step = [*phase as u8, coordinator.0 as u8];
-        let epochs =
-            (ring.ring_epoch - self.epoch, ring.coordinator_epoch - self.coordinator_epoch);
+        let epochs = (ring.revision - self.revision, ring.ballot - self.ballot);
         (cluster.generation, cluster.founder, rings, step, epochs).hash(self.hasher);
         for participant in &ring.participants {
             let node = index(participant.node);
@@ -119,9 +118,9 @@ impl<H: Hasher> StateHasher<'_, H> {
             }
         }
         let has_missed = node.pending.as_ref().is_some_and(|&(_, has_missed)| has_missed);
-        let mine = node.applied.as_ref().map(|ring| (ring.coordinator_epoch, id(me)));
+        let mine = node.applied.as_ref().map(|ring| (ring.ballot, id(me)));
         let seen = node.seen.filter(|&seen| Some(seen) > mine);
-        let seen = seen.map(|(epoch, node)| (epoch.wrapping_sub(self.coordinator_epoch), node));
+        let seen = seen.map(|(revision, node)| (revision.wrapping_sub(self.ballot), node));
         (has_missed, seen).hash(self.hasher);
     }
 }
@@ -148,11 +147,9 @@ impl Hash for ModelCluster {
         });
         // Zero is no time, so it always has the same rank.
         let times = Ranks::new(known.map(|peer| peer.serves_since).chain(times).chain([0]));
-        let epoch = rings().map(|ring| ring.ring_epoch).min().unwrap_or_default();
-        let coordinator_epoch =
-            rings().map(|ring| ring.coordinator_epoch).min().unwrap_or_default();
-        let mut state =
-            StateHasher { epoch, coordinator_epoch, generations, sequences, times, hasher };
+        let revision = rings().map(|ring| ring.revision).min().unwrap_or_default();
+        let ballot = rings().map(|ring| ring.ballot).min().unwrap_or_default();
+        let mut state = StateHasher { revision, ballot, generations, sequences, times, hasher };
         for (number, node) in self.nodes.iter().enumerate() {
             state.node(number, node, &self.nodes);
         }
@@ -290,7 +287,7 @@ impl ModelCluster {
     /// Whether a node is the only one of its ring, so that all data may end with it.
     pub(crate) fn is_alone(&self, node: usize) -> bool {
         let rings = self.nodes.iter().filter_map(|node| node.applied.as_ref());
-        let newest = rings.max_by_key(|ring| ring.ring_epoch);
+        let newest = rings.max_by_key(|ring| ring.revision);
         newest.is_some_and(|ring| {
             [ring.old.nodes(), ring.read_nodes()].map(set_of).contains(&bit(node))
         })

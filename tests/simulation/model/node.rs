@@ -3,9 +3,9 @@
 
 use crate::model::rings::Placement;
 use ringcached_cluster::{
-    Cause, CoordinatorInput, EpochOrder, Fitness, FollowerInput, HeldSecrets, LivenessNotice,
-    MemberEvent, Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RingAnswer,
-    RingPhase, RingState, choose_coordinator,
+    Cause, CoordinatorInput, Fitness, FollowerInput, HeldSecrets, LivenessNotice, MemberEvent,
+    Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RevisionOrder,
+    RingAnswer, RingPhase, RingState, choose_coordinator,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId};
@@ -107,7 +107,7 @@ pub(crate) struct ModelNode {
     pub(crate) may_be_outdated: bool,
     pub(crate) started_lately: bool,
     pub(crate) seen: Option<(u64, NodeId)>,
-    /// The epoch of this coordinator in which all awaited nodes have applied a phase.
+    /// The ballot of this coordinator in which all awaited nodes have applied a phase.
     pub(crate) established: Option<u64>,
     pub(crate) applied_by: NodeSet,
     pub(crate) acknowledged_by: NodeSet,
@@ -193,8 +193,8 @@ impl ModelNode {
     }
 
     pub(crate) fn is_established(&self) -> bool {
-        let epoch = self.applied.as_ref().map(|ring| ring.coordinator_epoch);
-        epoch.is_some() && epoch == self.established
+        let ballot = self.applied.as_ref().map(|ring| ring.ballot);
+        ballot.is_some() && ballot == self.established
     }
 
     /// The node that leads ring changes, as far as this one knows.
@@ -297,11 +297,11 @@ impl ModelNode {
                 return pending.or(self.applied.as_ref()).cloned();
             }
             RingAnswer::Confirm => {
-                let RingState { coordinator_epoch, coordinator, .. } = *ring;
+                let RingState { ballot, coordinator, .. } = *ring;
                 let applied = self.applied.as_deref().cloned();
                 let applied = applied.filter(|applied| applied.version() != ring.version());
                 if let Some(applied) = applied {
-                    let ring = RingState { coordinator_epoch, coordinator, ..applied };
+                    let ring = RingState { ballot, coordinator, ..applied };
                     self.set_applied(Rc::new(ring));
                 }
             }
@@ -318,10 +318,10 @@ impl ModelNode {
         let Some(mine) = self.current_ring().cloned() else { return };
         let coordinator = self.coordinator(me).filter(|&node| node == id(me));
         if theirs.cluster == mine.cluster {
-            self.seen = self.seen.max(Some((theirs.coordinator_epoch, theirs.coordinator)));
+            self.seen = self.seen.max(Some((theirs.ballot, theirs.coordinator)));
         }
         if let Some(next) = mine.corrected_by(theirs, coordinator, self.seen) {
-            let has_missed_phases = mine.compare_epoch(&next) != EpochOrder::Next;
+            let has_missed_phases = mine.compare_revision(&next) != RevisionOrder::Next;
             self.set_pending(next, has_missed_phases);
         }
     }
@@ -424,7 +424,7 @@ impl ModelNode {
             is_established: self.is_established(),
             is_late,
             has_majority: self.has_majority(me, self.live_set()),
-            has_sleepers: false,
+            has_quarantined: false,
         };
         tamper(&mut input);
         let placement = Placement::of_coordinator(me);

@@ -211,8 +211,8 @@ impl Protocol {
         let Some(ring) = me.current_ring() else { return false };
         let serves = |peer| me.live(peer).is_some_and(|peer| peer.state != NodeState::Joining);
         let may_differ = |peer| serves(peer) && !has(me.applied_by, peer);
-        let is_in_doubt = me.may_be_outdated && others(node).any(may_differ);
-        if me.state != NodeState::Joining || is_in_doubt && me.announced.is_none() {
+        let may_have_other_ring = me.may_be_outdated && others(node).any(may_differ);
+        if me.state != NodeState::Joining || may_have_other_ring && me.announced.is_none() {
             return false;
         }
         let mut required =
@@ -223,9 +223,9 @@ impl Protocol {
                 other.known[node] == Some(me.advertised())
                     && !has(other.to_sync | other.to_fill, node)
             };
-            let is_news = required.all(knows) && !(is_in_doubt && me.is_accepted);
+            let is_news = required.all(knows) && !(may_have_other_ring && me.is_accepted);
             let me = &mut cluster.nodes[node];
-            if is_news && is_in_doubt {
+            if is_news && may_have_other_ring {
                 me.is_accepted = true;
             } else if is_news {
                 me.state = state;
@@ -321,7 +321,7 @@ impl Protocol {
         }
         let me = &mut cluster.nodes[node];
         if me.awaited(node, &ring) & !me.applied_by == 0 {
-            me.established = Some(ring.coordinator_epoch);
+            me.established = Some(ring.ballot);
         }
     }
 }

@@ -454,9 +454,9 @@ fn show(ring: &RingState) -> String {
     format!(
         "{cluster}{} {} by {} in {}: {} to {}",
         ring.phase,
-        ring.ring_epoch,
+        ring.revision,
         index(ring.coordinator),
-        ring.coordinator_epoch,
+        ring.ballot,
         nodes(&ring.old),
         nodes(&ring.new),
     )

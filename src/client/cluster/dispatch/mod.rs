@@ -162,7 +162,7 @@ struct RequestProgress {
     /// The removal that has to succeed first, so that the write does not build on an outdated value.
     removal: Option<OwedRemoval>,
     /// An acknowledgement from a peer that disagrees with the side. It counts once they agree.
-    disputed: Option<Box<(usize, KeptAnswer)>>,
+    held_back: Option<Box<(usize, KeptAnswer)>>,
 }
 
 /// The body of a frame.
@@ -334,14 +334,15 @@ impl Dispatch {
         let progress = &mut batch.progress[number];
         let request = batch.requests.request(number);
         let was_sent = progress.sends > 0;
-        if let Some(disputed) = progress.disputed.take_if(|held| self.peers.get(held.0).is_accepted)
+        if let Some(held_back) =
+            progress.held_back.take_if(|held| self.peers.get(held.0).is_accepted)
         {
-            return self.acknowledge(slot, number, disputed.0, disputed.1, now);
+            return self.acknowledge(slot, number, held_back.0, held_back.1, now);
         }
         if now >= batch.deadline {
             return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
         }
-        if progress.disputed.is_some() {
+        if progress.held_back.is_some() {
             return;
         }
         let key = request.key.bytes();
@@ -605,7 +606,7 @@ impl Dispatch {
         } else if self.peers.get(peer).is_accepted {
             self.acknowledge(slot, number, peer, answer, now);
         } else {
-            progress.disputed = Some(Box::new((peer, answer)));
+            progress.held_back = Some(Box::new((peer, answer)));
         }
         Ok(())
     }
@@ -703,7 +704,7 @@ impl Dispatch {
             node.contact = NodeContact::Failed;
             // The peer's number may be given to another one.
             for progress in self.batches.iter_mut().flat_map(|(_, batch)| &mut batch.progress) {
-                progress.disputed.take_if(|disputed| disputed.0 == peer);
+                progress.held_back.take_if(|held_back| held_back.0 == peer);
             }
             if !had_failed {
                 self.choose_side(now);

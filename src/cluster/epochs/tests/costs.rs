@@ -22,7 +22,7 @@ fn a_partition_costs_only_the_keys_that_other_sides_have_written() {
 }
 
 #[test]
-fn the_keeper_stands_in_for_a_writer_that_has_died() {
+fn the_witness_stands_in_for_a_writer_that_has_died() {
     assert_eq!(hits_after(&[&[(0, Stall)], &[(1, Write(0)), (1, Crash), (0, Start)]]), [1, 2, 3]);
 }
 
@@ -90,7 +90,7 @@ fn a_bridge_drops_the_keys_of_a_dead_writer_only_where_others_have_sent_values()
 }
 
 /// Node 0 has an old value of key 1. Node 1 has overwritten it, and node 3 keeps its journal.
-fn bridge_beside_a_keeper(journaled: Set) -> Model {
+fn bridge_beside_a_witness(journaled: Set) -> Model {
     let mut model = Model::new(4, Flaw::None);
     take_steps(&mut model, &[(1, Step::CutOneWay(2)), (2, Step::CutOneWay(1))]);
     take_steps(&mut model, &[(1, Step::Notice), (1, Step::Open(journaled))]);
@@ -104,9 +104,9 @@ fn bridge_beside_a_keeper(journaled: Set) -> Model {
 
 #[test]
 fn a_bridge_hides_its_contested_slots_while_no_live_node_has_the_journal() {
-    let mut model = bridge_beside_a_keeper(ALL);
+    let mut model = bridge_beside_a_witness(ALL);
     take_steps(&mut model, &[(1, Crash), (0, Step::Notice)]);
-    assert_eq!(model.hits(0), [0, 1, 2, 3], "the keeper is about to close the epoch");
+    assert_eq!(model.hits(0), [0, 1, 2, 3], "the witness is about to close the epoch");
     take_steps(&mut model, &[(3, Step::Stall), (0, Step::Notice)]);
     assert_eq!(model.hits(0), [0, 2]);
     assert_eq!(model.run(&[]), None);
@@ -115,14 +115,14 @@ fn a_bridge_hides_its_contested_slots_while_no_live_node_has_the_journal() {
 
 #[test]
 fn a_lost_journal_also_costs_a_bridge_the_contested_slots_that_were_not_journaled() {
-    let mut model = bridge_beside_a_keeper(0b01);
+    let mut model = bridge_beside_a_witness(0b01);
     assert_eq!(model.run(&[(1, Crash), (3, Crash), (0, Step::Notice)]), None);
     assert_eq!(model.hits(0), [0, 2]);
 }
 
 #[test]
-fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_keeper_die() {
-    let mut model = bridge_beside_a_keeper(ALL);
+fn a_bridge_drops_its_contested_slots_if_the_writer_and_the_witness_die() {
+    let mut model = bridge_beside_a_witness(ALL);
     assert_eq!(model.run(&[(1, Crash), (3, Crash)]), None);
     assert_eq!(model.hits(0), [0, 2]);
 }

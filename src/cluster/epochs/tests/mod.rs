@@ -4,7 +4,7 @@
 
 mod costs;
 mod model;
-mod refills;
+mod resyncs;
 mod room;
 mod search;
 mod shrink;

@@ -4,8 +4,8 @@
 //! chance. That covers every ring, fallback and dispute. No rule reads the fields named `ghost`.
 
 use crate::epochs::{
-    Doubt, DoubtCause, EpochReport, EpochTerms, Epochs, Founding, NodeStanding, Origins, OwnFacts,
-    PeerFacts, RunId, SlotList,
+    Cleanup, CleanupCause, EpochReport, EpochTerms, Epochs, NodeHistory, Origins, OwnFacts,
+    PeerFacts, ProcessId, SlotList, Timeline,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
@@ -64,16 +64,16 @@ pub(super) enum Step {
 pub(super) enum Flaw {
     None,
     WritesDoNotWaitForTheRecord,
-    WritesDoNotWaitForTheKeeper,
+    WritesDoNotWaitForTheWitness,
     NodesServeUninformed,
     AbandonedEpochsHideNothing,
     UnjournaledSlotsStay,
     TrimmedRecordsDropNothing,
     AllNodesAreTrusted,
     CopiesCarryNoSequence,
-    AStallIsNoSleep,
-    SleepersPassForAwake,
-    TheFoundingIsIgnored,
+    AStallNeedsNoQuarantine,
+    QuarantinedNodesPassForCurrent,
+    TheTimelineIsIgnored,
     OldAnswersCount,
 }
 
@@ -87,18 +87,18 @@ pub(super) struct Model {
     clock: u64,
     ghost_acknowledged: Versions,
     ghost_was_split: bool,
-    /// That of an awake node of the first cluster.
-    ghost_standing: NodeStanding,
+    /// That of a node of the first cluster that is not in quarantine.
+    ghost_history: NodeHistory,
 }
 
 #[derive(Clone, Debug)]
 struct Node {
     epochs: Epochs,
-    run: RunId,
+    process: ProcessId,
     generation: u64,
     live: Vec<(NodeId, PeerFacts)>,
     items: Versions,
-    hidden: BTreeMap<DoubtCause, Versions>,
+    hidden: BTreeMap<CleanupCause, Versions>,
     origins: Origins,
     /// Items on their way here, with their sender and its sequence.
     transfers: Vec<(usize, u64, Versions)>,
@@ -124,10 +124,10 @@ fn covers(slots: Option<&SlotList>, key: usize) -> bool {
 
 impl Node {
     fn new(node: usize, started: u64) -> Self {
-        let run = RunId { node: id(node), started };
+        let process = ProcessId { node: id(node), started };
         Self {
-            epochs: Epochs::new(run, PATIENCE),
-            run,
+            epochs: Epochs::new(process, PATIENCE),
+            process,
             generation: started,
             live: Vec::new(),
             items: [0; KEYS],
@@ -174,11 +174,11 @@ impl Node {
         }
     }
 
-    fn apply(&mut self, doubt: Doubt, flaw: Flaw) {
-        match (doubt, flaw) {
-            (Doubt::Hide(DoubtCause::Missed(_), _), Flaw::AbandonedEpochsHideNothing)
-            | (Doubt::Settle(DoubtCause::Trimmed, ..), Flaw::TrimmedRecordsDropNothing) => {}
-            (Doubt::Hide(cause, slots), _) => {
+    fn apply(&mut self, cleanup: Cleanup, flaw: Flaw) {
+        match (cleanup, flaw) {
+            (Cleanup::Hide(CleanupCause::Missed(_), _), Flaw::AbandonedEpochsHideNothing)
+            | (Cleanup::Settle(CleanupCause::Trimmed, ..), Flaw::TrimmedRecordsDropNothing) => {}
+            (Cleanup::Hide(cause, slots), _) => {
                 self.hidden.insert(
                     cause,
                     std::array::from_fn(|key| {
@@ -186,20 +186,20 @@ impl Node {
                     }),
                 );
             }
-            (Doubt::Contest { epoch, since, journal, slots }, _) => {
-                let cause = DoubtCause::Missed(epoch);
+            (Cleanup::Contest { epoch, since, journal, slots }, _) => {
+                let cause = CleanupCause::Missed(epoch);
                 let contested: Vec<u32> =
                     self.origins.contested_slots(0..=1, epoch.writer.node, since).collect();
                 let slots = Some(SlotList::of_ascending(
                     slots.iter().filter(|slot| contested.contains(slot)),
                 ));
                 let Some(mut journal) = journal else {
-                    return self.apply(Doubt::Hide(cause, slots), flaw);
+                    return self.apply(Cleanup::Hide(cause, slots), flaw);
                 };
                 Arc::make_mut(&mut journal).keys.retain(|key| contested.contains(&(key % 2)));
-                self.apply(Doubt::Settle(cause, journal, slots), flaw);
+                self.apply(Cleanup::Settle(cause, journal, slots), flaw);
             }
-            (Doubt::Settle(cause, journal, slots), _) => {
+            (Cleanup::Settle(cause, journal, slots), _) => {
                 let fence = self.hidden.remove(&cause).unwrap_or(self.items);
                 let slots = slots.map(|slots| {
                     if flaw == Flaw::UnjournaledSlotsStay { SlotList::default() } else { slots }
@@ -227,10 +227,10 @@ impl Model {
             clock: 1,
             ghost_acknowledged: [0; KEYS],
             ghost_was_split: false,
-            ghost_standing: NodeStanding::default(),
+            ghost_history: NodeHistory::default(),
         };
         model.step(0, Step::Settle(0));
-        model.ghost_standing = model.nodes[0].epochs.draft().standing;
+        model.ghost_history = model.nodes[0].epochs.draft().history;
         (0..KEYS).for_each(|key| model.step(0, Step::Write(key)));
         model
     }
@@ -364,8 +364,8 @@ impl Model {
         if !node.is_running {
             return;
         }
-        for doubt in node.epochs.advance(now) {
-            node.apply(doubt, self.flaw);
+        for cleanup in node.epochs.advance(now) {
+            node.apply(cleanup, self.flaw);
         }
         node.is_serving |= knows_all
             && node.epochs.is_active()
@@ -390,9 +390,11 @@ impl Model {
         let Some(position) = position else { return false };
         let (_, to, (generation, mut report)) = self.reports.remove(position);
         match self.flaw {
-            Flaw::SleepersPassForAwake => report.standing.sleeper_peers = None,
-            Flaw::TheFoundingIsIgnored => report.standing.founding = Some(Founding(0)),
-            Flaw::OldAnswersCount => report.echo = report.echo.map(|(run, _)| (run, u64::MAX)),
+            Flaw::QuarantinedNodesPassForCurrent => report.history.awaited_peers = None,
+            Flaw::TheTimelineIsIgnored => report.history.timeline = Some(Timeline(0)),
+            Flaw::OldAnswersCount => {
+                report.echo = report.echo.map(|(process, _)| (process, u64::MAX))
+            }
             _ => {}
         }
         self.nodes[to].epochs.handle_report(generation, report);
@@ -413,8 +415,8 @@ impl Model {
         let slots =
             |set: Set| SlotList::of_ascending((0..2).filter(|&slot| has(set, slot as usize)));
         let terms = EpochTerms {
-            present: live.iter().filter_map(|&(node, _)| epochs.run_of(node)).collect(),
-            keeper: epochs.next_keeper(),
+            present: live.iter().filter_map(|&(node, _)| epochs.process_of(node)).collect(),
+            witness: epochs.next_witness(),
             journaled: slots(journaled),
             unjournaled: slots(!journaled),
         };
@@ -432,32 +434,32 @@ impl Model {
         }
         let Some(epoch) = epochs.own_epoch().cloned() else { return };
         let present: Vec<usize> =
-            epoch.terms.present.iter().map(|run| run.node.0 as usize).collect();
+            epoch.terms.present.iter().map(|process| process.node.0 as usize).collect();
         let answers = |&node: &usize| {
             self.arrives(at, node)
                 && self.arrives(node, at)
                 && self.knows(node, at)
-                && epoch.terms.present.contains(&self.nodes[node].run)
+                && epoch.terms.present.contains(&self.nodes[node].process)
         };
         // The writer's leases end before another node ends its epoch.
         let has_ended_it = |node: &Node| node.epochs.position(epoch.id.writer) > epoch.position();
         let has_leases =
-            !self.nodes.iter().filter(|node| node.run != epoch.id.writer).any(has_ended_it);
+            !self.nodes.iter().filter(|node| node.process != epoch.id.writer).any(has_ended_it);
         if !present.iter().all(answers) || !has_leases {
             return;
         }
         if covers(Some(&epoch.terms.journaled), key) {
             let keys = [KeyHash(key as u64)];
             self.nodes[at].epochs.journal(&keys);
-            if let Some(keeper) = epoch.terms.keeper
-                && self.flaw != Flaw::WritesDoNotWaitForTheKeeper
-                && !self.nodes[keeper.node.0 as usize].epochs.keep(epoch.id, keeper, &keys)
+            if let Some(witness) = epoch.terms.witness
+                && self.flaw != Flaw::WritesDoNotWaitForTheWitness
+                && !self.nodes[witness.node.0 as usize].epochs.keep(epoch.id, witness, &keys)
             {
                 return;
             }
         }
         // Any other node has lost touch with the cluster, and serves apart from it.
-        if self.nodes[at].epochs.draft().standing == self.ghost_standing {
+        if self.nodes[at].epochs.draft().history == self.ghost_history {
             self.ghost_acknowledged[key] = self.clock;
         }
         let now = self.now();
@@ -506,8 +508,8 @@ impl Model {
         if how == Step::Stall {
             old.generation = self.clock;
             old.epochs.close();
-            if self.flaw != Flaw::AStallIsNoSleep {
-                old.epochs.fall_asleep(now);
+            if self.flaw != Flaw::AStallNeedsNoQuarantine {
+                old.epochs.enter_quarantine(now);
             }
             return;
         }

@@ -1,7 +1,7 @@
-//! How many writes an outage may have before the log runs out of room.
+//! How many writes an outage may have before the log processes out of room.
 
 use super::model::PATIENCE;
-use crate::epochs::{Doubt, EpochTerms, Epochs, OwnFacts, PeerFacts, RunId, SlotList};
+use crate::epochs::{Cleanup, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use std::ops::Range;
@@ -13,7 +13,7 @@ const NOW: Timestamp = Timestamp::from_unix_ms(1);
 
 fn nodes() -> [Epochs; 3] {
     [0, 1, 2].map(|node| {
-        let mut epochs = Epochs::new(RunId { node: NodeId(node), started: 1 }, PATIENCE);
+        let mut epochs = Epochs::new(ProcessId { node: NodeId(node), started: 1 }, PATIENCE);
         write(&mut epochs, 0..0);
         epochs
     })
@@ -37,8 +37,8 @@ fn meet(nodes: &mut [Epochs], side: &[usize]) -> usize {
     }
     let mut dropped = 0;
     for at in side.repeat(10) {
-        for doubt in nodes[at].advance(NOW) {
-            let Doubt::Settle(_, journal, Some(_)) = doubt else {
+        for cleanup in nodes[at].advance(NOW) {
+            let Cleanup::Settle(_, journal, Some(_)) = cleanup else {
                 panic!("node {at} has lost everything")
             };
             if at == side[0] {

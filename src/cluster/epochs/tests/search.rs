@@ -90,16 +90,16 @@ fn random_walks_return_no_old_value() {
 fn each_weakened_rule_returns_an_old_value() {
     let mut survivors = vec![
         Flaw::WritesDoNotWaitForTheRecord,
-        Flaw::WritesDoNotWaitForTheKeeper,
+        Flaw::WritesDoNotWaitForTheWitness,
         Flaw::NodesServeUninformed,
         Flaw::AbandonedEpochsHideNothing,
         Flaw::UnjournaledSlotsStay,
         Flaw::TrimmedRecordsDropNothing,
         Flaw::AllNodesAreTrusted,
         Flaw::CopiesCarryNoSequence,
-        Flaw::AStallIsNoSleep,
-        Flaw::SleepersPassForAwake,
-        Flaw::TheFoundingIsIgnored,
+        Flaw::AStallNeedsNoQuarantine,
+        Flaw::QuarantinedNodesPassForCurrent,
+        Flaw::TheTimelineIsIgnored,
         Flaw::OldAnswersCount,
     ];
     survivors.retain(|&flaw| {

@@ -115,7 +115,7 @@ impl NodeLog {
     }
 
     /// Logs a phase of a ring change. Operators need only its beginning, its setbacks and its end.
-    pub(super) fn log_ring_phase(&mut self, phase: RingPhase, epoch: u64) {
+    pub(super) fn log_ring_phase(&mut self, phase: RingPhase, revision: u64) {
         let before = std::mem::replace(&mut self.ring_phase, phase);
         let has_begun = before != RingPhase::Settled;
         match phase {
@@ -126,7 +126,7 @@ impl NodeLog {
                 info!("ring change delayed: the hand-over did not finish and will be retried");
             }
             RingPhase::Settled if has_begun => info!("ring change done"),
-            _ => debug!(epoch, "ring phase: {phase}"),
+            _ => debug!(revision, "ring phase: {phase}"),
         }
     }
 

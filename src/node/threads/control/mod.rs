@@ -671,7 +671,9 @@ impl ControlLoop {
                 ControlEffect::LogMember(change, name) => {
                     self.log.log_member(&change, &name, self.controller.members());
                 }
-                ControlEffect::LogRingPhase(phase, epoch) => self.log.log_ring_phase(phase, epoch),
+                ControlEffect::LogRingPhase(phase, revision) => {
+                    self.log.log_ring_phase(phase, revision)
+                }
                 ControlEffect::LogSettings(settings) => {
                     log_settings(settings, self.configuration.configured_settings());
                 }
@@ -683,8 +685,8 @@ impl ControlLoop {
                 }
                 // Moving data takes time. The health check warns if none is moving.
                 ControlEffect::LogPhaseWait(waits) => info!("{}", waits_line(&waits)),
-                ControlEffect::LogRefusedPlan(epoch, flaw) => {
-                    error!(epoch, "ring change refused, so keys keep their owners: {flaw}");
+                ControlEffect::LogRefusedPlan(revision, flaw) => {
+                    error!(revision, "ring change refused, so keys keep their owners: {flaw}");
                 }
                 ControlEffect::LogLostKeys(percent) => log_lost_keys(percent),
                 ControlEffect::LogDropped(items, reason) => log_dropped(items, reason),

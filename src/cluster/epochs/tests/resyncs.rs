@@ -1,6 +1,6 @@
 //! When a node's reports ask for another sync.
 
-use crate::epochs::{Epochs, OwnFacts, PeerFacts, RunId};
+use crate::epochs::{Epochs, OwnFacts, PeerFacts, ProcessId};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::time::Duration;
@@ -23,12 +23,12 @@ fn report(from: &mut Epochs, to: &mut Epochs) -> bool {
 fn a_node_asks_for_a_sync_after_a_break_that_only_it_has_noticed() {
     for (has_asked_before, has_new_generation) in [(false, false), (true, false), (true, true)] {
         let [mut one, mut two] = [1, 2].map(|node| {
-            Epochs::new(RunId { node: NodeId(node), started: 1 }, Duration::from_secs(3))
+            Epochs::new(ProcessId { node: NodeId(node), started: 1 }, Duration::from_secs(3))
         });
         meet(&mut one, 2, 1);
         meet(&mut two, 1, 1);
         assert!(!report(&mut two, &mut one) && !report(&mut one, &mut two));
-        one.ask_for_refills(|_| has_asked_before);
+        one.ask_for_resyncs(|_| has_asked_before);
         assert_eq!(report(&mut one, &mut two), has_asked_before);
 
         if !has_new_generation {

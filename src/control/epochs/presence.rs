@@ -5,7 +5,7 @@
 
 use crate::knowledge::Knowledge;
 use crate::reconciler::owned_slots::OwnedSlots;
-use ringcached_cluster::epochs::{EpochTerms, Epochs, RETENTION, RunId};
+use ringcached_cluster::epochs::{EpochTerms, Epochs, ProcessId, RETENTION};
 use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Barrier, WorkInFlight};
@@ -20,8 +20,8 @@ const MINORITY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The present and the absent nodes.
 #[derive(Debug)]
-pub(crate) struct Attendance {
-    present: BTreeMap<NodeId, RunId>,
+pub(crate) struct Presence {
+    present: BTreeMap<NodeId, ProcessId>,
     /// Nodes that get all new writes, and are present once the earlier ones have ended.
     arriving: BTreeMap<NodeId, Barrier>,
     absent: BTreeMap<NodeId, Absence>,
@@ -39,7 +39,7 @@ enum Absence {
     ForGood,
 }
 
-impl Attendance {
+impl Presence {
     pub(crate) fn new(now: Timestamp) -> Self {
         Self {
             present: BTreeMap::new(),
@@ -51,7 +51,7 @@ impl Attendance {
         }
     }
 
-    pub(crate) fn present(&self) -> Vec<RunId> {
+    pub(crate) fn present(&self) -> Vec<ProcessId> {
         self.present.values().copied().collect()
     }
 
@@ -69,7 +69,7 @@ impl Attendance {
     }
 
     /// Counts some nodes as absent, with their slots in the view that they were present in.
-    pub(crate) fn dismiss(
+    pub(crate) fn mark_absent(
         &mut self,
         is_gone: impl Fn(NodeId) -> bool,
         view: &ClusterView,
@@ -104,14 +104,14 @@ impl Attendance {
     ) -> bool {
         let before = self.present.len();
         for &node in candidates {
-            let Some(run) = epochs.run_of(node) else { continue };
+            let Some(process) = epochs.process_of(node) else { continue };
             if epochs.terms_of(node).ring != known.ring_id() {
                 continue;
             }
             if self.arriving.entry(node).or_insert_with(|| work.barrier(None)).is_over() {
                 self.arriving.remove(&node);
                 self.absent.remove(&node);
-                self.present.insert(node, run);
+                self.present.insert(node, process);
                 self.unmet_until = None;
             }
         }

@@ -1,0 +1,96 @@
+//! Rule 6: whether a node that has stalled or restarted can still hear of every epoch that it has missed.
+
+use super::epoch::ProcessId;
+use super::report::EpochReport;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node's place in its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeHistory {
+    /// None until it takes part in one.
+    pub timeline: Option<Timeline>,
+    /// While it is in quarantine, the processes that may have gone on without it.
+    pub awaited_peers: Option<PeerHistories>,
+    /// While it is in quarantine, the sequence of its reports at which that began.
+    pub quarantined_at: Option<u64>,
+}
+
+/// What a node remembers of the history of a peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PeerHistory {
+    /// The peer's timeline.
+    pub timeline: Option<Timeline>,
+    /// The quarantine that it was in. As long as that lasts, its own peers cannot have gone on with it.
+    pub quarantined_at: Option<u64>,
+}
+
+/// An unbroken line of nodes that have passed on all that they know, named by its start in Unix milliseconds.
+/// As in PostgreSQL, a node that gives up part of its past begins a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Timeline(pub u64);
+
+pub(super) type PeerHistories = BTreeMap<ProcessId, PeerHistory>;
+
+/// What a quarantined node concludes from the answers of all live nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QuarantineEnd {
+    /// One of them knows all epochs.
+    Release,
+    /// A node that is down may know more.
+    Wait,
+    /// The nodes that knew have lost their memory.
+    GiveUp,
+}
+
+impl QuarantineEnd {
+    /// `reports` includes the quarantined node's own.
+    pub(super) fn of(timeline: Option<Timeline>, reports: &[&EpochReport]) -> Self {
+        let mut end = Self::GiveUp;
+        let is_live = |process: &ProcessId| {
+            reports
+                .iter()
+                .filter_map(|report| report.sender())
+                .any(|live| live.node == process.node)
+        };
+        for report in reports.iter().filter(|report| report.history.timeline == timeline) {
+            let missing = missing_peers(report, reports);
+            if missing.is_empty() {
+                return Self::Release;
+            }
+            if !missing.iter().all(is_live) {
+                end = Self::Wait;
+            }
+        }
+        end
+    }
+}
+
+/// Those of a node's peers, and of theirs in turn, that aren't back with their memory. If there are none,
+/// the last node to have served is among those that have answered. Only a quarantined node awaits peers.
+fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> Vec<ProcessId> {
+    let mut missing = Vec::new();
+    let mut visited = BTreeSet::new();
+    let mut open = vec![first];
+    while let Some(report) = open.pop() {
+        for (&peer, &PeerHistory { timeline, quarantined_at }) in
+            report.history.awaited_peers.iter().flatten().filter(|&peer| visited.insert(peer))
+        {
+            // A node that has given up has a later timeline.
+            let is_back = |other: &&&EpochReport| {
+                other.processes.contains(&peer)
+                    && (timeline.is_none() || other.history.timeline <= timeline)
+            };
+            let has_not_left = |back: &EpochReport| {
+                back.sender() == Some(peer)
+                    && quarantined_at.is_some()
+                    && back.history.quarantined_at == quarantined_at
+            };
+            match reports.iter().find(is_back) {
+                Some(back) if has_not_left(back) => {}
+                Some(back) => open.push(back),
+                None => missing.push(peer),
+            }
+        }
+    }
+    missing
+}
