@@ -7,6 +7,7 @@
 //! So each node starts once it has met all its seeds, or most of them after a while. During a
 //! network partition at most one side can have met most of the same seeds.
 
+use crate::Quorum;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -48,7 +49,7 @@ impl Seeds {
         match met {
             1 if all == 1 && self.has_names => SeedsMet::Most,
             _ if met == all => SeedsMet::All,
-            _ if 2 * met > all => SeedsMet::Most,
+            _ if Quorum::of(met, all).is_more_than_half() => SeedsMet::Most,
             _ => SeedsMet::Few,
         }
     }

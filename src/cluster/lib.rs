@@ -19,6 +19,7 @@ mod members;
 mod placed_key;
 mod plan;
 mod primaries;
+mod quorum;
 mod read_from;
 mod ring_build;
 mod ring_tables;
@@ -45,6 +46,7 @@ pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeK
 pub use placed_key::{OnRing, PlacedKey};
 pub use plan::{SlotSource, TransferPlan};
 pub use primaries::Primaries;
+pub use quorum::Quorum;
 pub use read_from::ReadFrom;
 pub use ring_build::{BuiltRings, PlannedPhase, RingBuild};
 pub use ring_tables::RingTables;

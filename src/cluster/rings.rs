@@ -18,7 +18,7 @@
 //! rolled back until all nodes have acknowledged `hand_over`, and never after that.
 
 use super::members::Members;
-use super::{Allocation, ClusterSettings, NodeState};
+use super::{Allocation, ClusterSettings, NodeState, Quorum};
 use ringcached_ring::{Node, NodeId, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -251,18 +251,14 @@ impl RingState {
         self.new.member(node).is_some()
     }
 
-    /// Whether the seen nodes are a majority of the owners: more than half of them, or exactly half
-    /// with the least id among them. During a network partition at most one side has it. In
-    /// `commit` other nodes may count by the old ring or by the new one, so both count here.
+    /// Whether the seen nodes are [a majority](Quorum::is_majority) of the owners. In `commit` other
+    /// nodes may count by the old ring or by the new one, so both count here.
     #[must_use]
     pub fn is_majority(&self, is_seen: impl Fn(NodeId) -> bool) -> bool {
-        let is_majority_of = |nodes: &[Node]| {
-            let seen = nodes.iter().filter(|node| is_seen(node.id)).count();
-            let has_least = nodes.first().is_some_and(|node| is_seen(node.id));
-            2 * seen > nodes.len() || 2 * seen == nodes.len() && has_least
+        let is_majority_of = |ring: &Ring| {
+            Quorum::among(ring.nodes().iter().map(|node| node.id), &is_seen).is_majority()
         };
-        let has_old = is_majority_of(self.old.nodes());
-        has_old && (self.phase != RingPhase::Commit || is_majority_of(self.new.nodes()))
+        is_majority_of(&self.old) && (self.phase != RingPhase::Commit || is_majority_of(&self.new))
     }
 
     /// Whether a node is on the ring that is read.

@@ -8,7 +8,7 @@ use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::reconciler::{Reconciler, status};
 use ringcached_calls::OverviewCell;
-use ringcached_cluster::{Bootstrap, NodeState, RingPhase, Seeds, SeedsMet};
+use ringcached_cluster::{Bootstrap, NodeState, Quorum, RingPhase, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::Authority;
 use ringcached_ring::{NodeId, RingError};
@@ -137,7 +137,7 @@ impl Joiner {
         let compatible = membership.live_others().len() + 1;
         let others = membership.live_incompatible().count();
         let all = (compatible + others).max(self.seeds.count(known.info().peer));
-        others > 0 && 2 * compatible <= all
+        others > 0 && !Quorum::of(compatible, all).is_more_than_half()
             || membership.live_incompatible().any(|node| membership.can_execute(node))
     }
 

@@ -15,6 +15,7 @@ use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::lifecycle::LifecycleInput;
 use crate::reconciler::Reconciler;
 use ringcached_calls::Peers;
+use ringcached_cluster::Quorum;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, RingError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,10 +125,8 @@ impl UnlinkedPeers {
 
 /// Whether this node must step down, given the other serving nodes and those that it cannot call.
 fn must_step_down(me: NodeId, serving: &[NodeId], out_of_reach: &BTreeSet<NodeId>) -> bool {
-    let (there, mut here): (Vec<NodeId>, Vec<NodeId>) =
-        serving.iter().partition(|node| out_of_reach.contains(node));
-    here.push(me);
-    there.len() > here.len() || there.len() == here.len() && there.iter().min() < here.iter().min()
+    let group = serving.iter().copied().chain([me]);
+    !Quorum::among(group, |node| !out_of_reach.contains(&node)).is_majority()
 }
 
 #[cfg(test)]

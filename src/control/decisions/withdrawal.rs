@@ -11,7 +11,7 @@ use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::reconciler::Reconciler;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
-    Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState,
+    Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState, Quorum,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::SharedView;
@@ -128,8 +128,9 @@ impl Withdrawal {
             return Cover::Missing;
         }
         let fit: Vec<NodeId> = live.into_iter().filter(|&node| serves_well(node, known)).collect();
-        let is_full =
-            hand_over.is_none() && 2 * fit.len() >= rings.old.nodes().len() && is_covered_by(&fit);
+        let is_full = hand_over.is_none()
+            && Quorum::of(fit.len(), rings.old.nodes().len()).is_at_least_half()
+            && is_covered_by(&fit);
         if is_full { Cover::Full } else { Cover::Weak }
     }
 

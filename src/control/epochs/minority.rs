@@ -2,8 +2,8 @@
 //! journals, and the majority would drop all its items at the heal.
 
 use crate::knowledge::Knowledge;
-use ringcached_cluster::RingState;
 use ringcached_cluster::epochs::RETENTION;
+use ringcached_cluster::{Quorum, RingState};
 use ringcached_protocol::item::Timestamp;
 
 /// Decides when a node that may be cut off has to stop writing.
@@ -49,9 +49,9 @@ impl Census {
 impl MinorityBudget {
     /// An outage outlasts the ring on which it began, because a minority soon removes the silent nodes.
     pub(crate) fn update(&mut self, census: Census, recorded_bytes: u64, now: Timestamp) {
-        if 2 * census.silent > census.owners {
+        if Quorum::of(census.silent, census.owners).is_more_than_half() {
             self.0.get_or_insert(Outage {
-                quorum: census.owners.div_ceil(2),
+                quorum: Quorum::half_of(census.owners),
                 recorded_bytes_before: recorded_bytes,
                 until: now + RETENTION,
             });

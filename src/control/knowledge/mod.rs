@@ -17,7 +17,7 @@ use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Liveness, Member,
-    MemberEvent, Members, NodeInfo, NodeState, RingState, RingTables, choose_coordinator,
+    MemberEvent, Members, NodeInfo, NodeState, Quorum, RingState, RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, NodeId, RingError};
@@ -153,7 +153,8 @@ impl Knowledge {
         let serving =
             infos().filter(|info| info.state == NodeState::Serving && rings.will_have(info.node));
         let configured: Vec<_> = infos().map(|info| info.configured).collect();
-        let are_most = 2 * configured.len() > self.configuration.members_seen();
+        let are_most =
+            Quorum::of(configured.len(), self.configuration.members_seen()).is_more_than_half();
         (are_most && serving.count() == rings.new.nodes().len())
             .then(|| rings.new_settings.agreed_by(&configured))
     }
@@ -220,7 +221,7 @@ impl Knowledge {
             self.members().find(node).is_some_and(|member| member.liveness != Liveness::Alive)
                 || self.peers.get(node).is_some_and(|peer| peer.is_silent(a_while_ago))
         };
-        2 * owners.iter().filter(|owner| is_silent(owner.id)).count() > owners.len()
+        Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_more_than_half()
     }
 
     /// The coordinator, as far as this node knows.
@@ -336,7 +337,9 @@ impl Knowledge {
             let is_reached =
                 |&node: &NodeId| self.membership.can_execute(node) || self.is_linked(node);
             let reached: Vec<NodeId> = others.iter().copied().filter(is_reached).collect();
-            if self.rings().is_some() || 2 * (reached.len() + 1) > others.len() + 1 {
+            if self.rings().is_some()
+                || Quorum::of(reached.len() + 1, others.len() + 1).is_more_than_half()
+            {
                 return reached;
             }
         }

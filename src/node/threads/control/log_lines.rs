@@ -4,7 +4,7 @@ use crate::settings::Settings;
 use crate::statistics::node_report;
 use ringcached_cluster::{
     Cause, ClusterSettings, Fitness, MemberChange, MemberChangeKind, Members, NodeInfo, NodeState,
-    RingPhase,
+    Quorum, RingPhase,
 };
 use ringcached_control::PhaseWait;
 use ringcached_ring::NodeId;
@@ -173,7 +173,7 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
     let down = members.iter().filter(|(_, member)| !member.is_live());
     let infos = down.filter_map(|(_, member)| member.info.as_ref());
     let all = live + infos.filter(|info| info.state != NodeState::Leaving).count();
-    if 2 * live < all {
+    if !Quorum::of(live, all).is_at_least_half() {
         warn!(
             "this node sees only {live} of {all} nodes: either the others are down, or it is cut \
              off from the network. It will keep serving"

@@ -1,0 +1,87 @@
+//! The one place that compares a number of nodes with half of a group.
+
+use ringcached_ring::NodeId;
+
+/// Some members of a group, counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Quorum {
+    counted: usize,
+    group: usize,
+    /// Whether the member with the least ID is among them.
+    has_least: bool,
+}
+
+impl Quorum {
+    /// For a group whose members have no IDs yet, so that nothing breaks a tie.
+    #[must_use]
+    pub fn of(counted: usize, group: usize) -> Self {
+        Self { counted, group, has_least: false }
+    }
+
+    /// Counts some of these nodes.
+    pub fn among(
+        group: impl IntoIterator<Item = NodeId>,
+        is_counted: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let group: Vec<NodeId> = group.into_iter().collect();
+        Self {
+            counted: group.iter().filter(|&&node| is_counted(node)).count(),
+            group: group.len(),
+            has_least: group.iter().min().is_some_and(|&least| is_counted(least)),
+        }
+    }
+
+    /// The fewest members that are at least half of a group.
+    #[must_use]
+    pub fn half_of(group: usize) -> usize {
+        group.div_ceil(2)
+    }
+
+    /// Whether they are at least half of the group. Both sides of a partition may be.
+    #[must_use]
+    pub fn is_at_least_half(self) -> bool {
+        self.counted >= Self::half_of(self.group)
+    }
+
+    /// Whether they are more than half of the group.
+    #[must_use]
+    pub fn is_more_than_half(self) -> bool {
+        self.counted > self.group / 2
+    }
+
+    /// Whether they are more than half of the group, or the half with the least ID. Of two sides,
+    /// exactly one is.
+    #[must_use]
+    pub fn is_majority(self) -> bool {
+        self.is_more_than_half() || self.is_at_least_half() && self.has_least
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_of_two_sides_is_the_majority() {
+        for nodes in 1..=6 {
+            for side in 0..1_u64 << nodes {
+                let is_majority = |is_on_side: bool| {
+                    let is_counted = |node: NodeId| (side >> node.0 & 1 == 1) == is_on_side;
+                    Quorum::among((0..nodes).map(NodeId), is_counted).is_majority()
+                };
+                assert_ne!(is_majority(true), is_majority(false), "{side:b} of {nodes}");
+            }
+        }
+    }
+
+    #[test]
+    fn half_is_not_more_than_half() {
+        let verdicts = |counted, group| {
+            let quorum = Quorum::of(counted, group);
+            (quorum.is_at_least_half(), quorum.is_more_than_half(), quorum.is_majority())
+        };
+        assert_eq!(verdicts(2, 5), (false, false, false));
+        assert_eq!(verdicts(2, 4), (true, false, false));
+        assert_eq!(verdicts(3, 5), (true, true, true));
+    }
+}
