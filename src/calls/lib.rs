@@ -30,7 +30,7 @@ pub use breaker::Breakers;
 pub use completion::{CallOutcome, Completion};
 pub use latency::HEDGE_MS;
 pub use link_traffic::SentBytes;
-pub use overview::{ClusterOverview, InfoVersion, OverviewCell};
+pub use overview::{ClusterOverview, OverviewCell};
 pub use peer::Peer;
 pub use peers::Peers;
 pub use replies::{Replies, Value};

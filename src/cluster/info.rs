@@ -126,3 +126,21 @@ impl NodeInfo {
             && self.build.len() <= NODE_NAME_BYTES_MAX
     }
 }
+
+/// The version of a node info. A later generation is greater, and within one generation a later
+/// announcement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InfoVersion {
+    /// The generation of the node that made the announcement.
+    pub generation: u64,
+    /// The number of the announcement within that generation.
+    pub sequence: u64,
+}
+
+impl InfoVersion {
+    /// The version that an info carries.
+    #[must_use]
+    pub fn of(info: &NodeInfo) -> Self {
+        Self { generation: info.generation, sequence: info.sequence }
+    }
+}

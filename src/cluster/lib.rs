@@ -8,7 +8,6 @@ mod bootstrap;
 mod checking;
 mod claim;
 mod coordinator;
-pub mod epochs;
 mod event;
 mod fallback;
 mod fitness;
@@ -16,6 +15,7 @@ mod follower;
 mod held_secrets;
 mod info;
 mod members;
+mod membership;
 mod placed_key;
 mod plan;
 mod primaries;
@@ -41,8 +41,11 @@ pub use event::{Cause, LivenessNotice, MemberEvent};
 pub use fitness::{Cover, Fitness, FitnessInput, FitnessJudge, Impairment, StarvationMeter};
 pub use follower::{FollowerInput, PendingStep, PhaseCondition, RingAnswer};
 pub use held_secrets::{HeldSecrets, SecretId};
-pub use info::{ADDRESS_BYTES_MAX, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX};
+pub use info::{
+    ADDRESS_BYTES_MAX, InfoVersion, NODE_NAME_BYTES_MAX, NodeInfo, NodeState, ZONE_NAME_BYTES_MAX,
+};
 pub use members::{Incompatibility, Liveness, Member, MemberChange, MemberChangeKind, Members};
+pub use membership::Membership;
 pub use placed_key::{OnRing, PlacedKey};
 pub use plan::{SlotSource, TransferPlan};
 pub use primaries::Primaries;

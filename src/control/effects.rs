@@ -89,6 +89,10 @@ impl EffectQueue {
         answers
     }
 
+    pub(crate) fn send(&mut self, transmit: Transmit) {
+        self.transmits.push_back(transmit);
+    }
+
     pub(crate) fn tell(&mut self, to: Vec<NodeId>, notice: ControlNotice) {
         self.transmits.push_back(Transmit::notice(to, notice));
     }

@@ -15,7 +15,6 @@ mod departures;
 mod discovery;
 mod draining;
 mod effects;
-mod epochs;
 mod failover;
 mod inspection;
 mod knowledge;

@@ -2,11 +2,11 @@
 
 use crate::decisions::ring_follower::RingFollower;
 use crate::knowledge::Knowledge;
-use ringcached_calls::{InfoVersion, acknowledge};
-use ringcached_cluster::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, ProcessId};
-use ringcached_cluster::{NodeInfo, RingState, RingVersion};
+use ringcached_calls::acknowledge;
+use ringcached_cluster::{InfoVersion, NodeInfo, RingState, RingVersion};
 use ringcached_links::Link;
 use ringcached_protocol::item::Version;
+use ringcached_recovery::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, ProcessId};
 use ringcached_replication::{Flushes, InvalidMessage, Router, decode_words};
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId, Ring};
 use ringcached_wire::{
@@ -104,7 +104,7 @@ impl ControlMessage {
                 let is_own = |report: &EpochReport| {
                     report.processes.last().is_some_and(|process| process.node == link.node())
                 };
-                let report = ringcached_wire::decode_epochs(bytes).ok().filter(is_own);
+                let report = ringcached_recovery::epochs::decode_epochs(bytes).ok().filter(is_own);
                 Some(Self::Epochs(report.ok_or(InvalidMessage)?.into()))
             }
             Message::WitnessJournal(WitnessJournal {

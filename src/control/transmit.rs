@@ -1,11 +1,11 @@
 //! The controller's messages to other nodes, and the one place that writes them to links. Nothing in
 //! here decides whether a message is sent.
 
-use ringcached_calls::{CallOutcome, Completion, InfoVersion, Peers, acknowledge, respond};
-use ringcached_cluster::RingVersion;
-use ringcached_cluster::epochs::{EpochId, ProcessId};
+use ringcached_calls::{CallOutcome, Completion, Peers, acknowledge, respond};
+use ringcached_cluster::{InfoVersion, RingVersion};
 use ringcached_links::Link;
 use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_recovery::epochs::{EpochId, ProcessId};
 use ringcached_ring::NodeId;
 use ringcached_wire::{
     Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, HandOverRemovals,
@@ -109,6 +109,16 @@ impl Transmit {
     pub(crate) fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
         let answers = Answers(Arc::new(Completion::for_all(to.len())));
         (Self(Outgoing::Call { to, call, at, answers: answers.clone() }), answers)
+    }
+
+    /// A call to one node, whose outcome goes into `answer`.
+    pub(crate) fn call_for(
+        to: NodeId,
+        call: ControlCall,
+        at: Timestamp,
+        answer: Arc<Completion>,
+    ) -> Self {
+        Self(Outgoing::Call { to: vec![to], call, at, answers: Answers(answer) })
     }
 
     pub(crate) fn notice(to: Vec<NodeId>, notice: ControlNotice) -> Self {
@@ -231,13 +241,6 @@ impl ControlNotice {
 }
 
 impl Answers {
-    /// Stands for a call that is not needed.
-    pub(crate) fn accepted() -> Self {
-        let completion = Completion::for_all(1);
-        completion.answer(0, CallOutcome::Accepted);
-        Self(Arc::new(completion))
-    }
-
     /// Whether every receiver has answered, or its call has failed.
     pub(crate) fn is_complete(&self) -> bool {
         self.0.is_complete()

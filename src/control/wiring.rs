@@ -8,7 +8,6 @@ use crate::decisions::symptoms::Symptoms;
 use crate::decisions::withdrawal::Withdrawal;
 use crate::departures::Departures;
 use crate::draining::DrainHandle;
-use crate::epochs::RecorderHandles;
 use crate::failover::Takeover;
 use crate::failover::held_back::{FailoverCounters, HeldBackSlots};
 use crate::failover::leases::PrimaryLeases;
@@ -19,7 +18,8 @@ use crate::syncs::PeerSyncs;
 use crate::syncs::slot_sync::SlotSync;
 use ringcached_cluster::ClusterSettings;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{ReplicationParts, Router};
+use ringcached_recovery::RecoveryHandles;
+use ringcached_replication::{JournalWait, ReplicationParts, Router};
 use ringcached_sync::Published;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -128,21 +128,18 @@ pub(crate) fn withdrawal(
     )
 }
 
-pub(crate) fn recorder_parts(
-    parts: &ReplicationParts,
-    config: &ControllerConfig,
-) -> RecorderHandles {
-    RecorderHandles {
+pub(crate) fn recovery_handles(parts: &ReplicationParts) -> RecoveryHandles<JournalWait> {
+    let work = parts.work.clone();
+    RecoveryHandles {
         store: Arc::clone(&parts.store),
         view: parts.view.clone(),
         clock: Arc::clone(&parts.clock),
-        cluster_clock: parts.cluster_clock.clone(),
-        authority: Arc::clone(&parts.authority),
-        peers: Arc::clone(&parts.peers),
-        work: parts.work.clone(),
         journal: Arc::clone(&parts.journal),
         trust: Arc::clone(&parts.trust),
-        repairs: Arc::clone(&parts.repairs),
-        min_nodes_for_writes: config.min_nodes_for_writes,
+        purges: Arc::clone(&parts.repairs.purges),
+        watch_writes: Box::new(move || {
+            let mut barrier = work.barrier(None);
+            Box::new(move || barrier.is_over())
+        }),
     }
 }

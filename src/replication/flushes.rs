@@ -6,12 +6,13 @@
 //! node can tell how high the versions of another application's items are elsewhere.
 
 use crate::cluster_clock::ClusterClock;
-use crate::copies::journal_queue::JournalQueue;
+use crate::copies::journal_wait::JournalWait;
 use crate::repair::Repairs;
 use crate::router::SharedView;
 use ringcached_access::KeyPrefixes;
 use ringcached_calls::{Completion, Peers};
 use ringcached_protocol::item::{KEY_BYTES_MAX, Timestamp, VERSION_UNIX_MS_MAX, Version};
+use ringcached_recovery::JournalQueue;
 use ringcached_remotes::Remotes;
 use ringcached_ring::NodeId;
 use ringcached_store::{FullWalk, Store};
@@ -42,7 +43,7 @@ pub struct Flushes {
     clock: Arc<Clock>,
     cluster_clock: ClusterClock,
     peers: Arc<Peers>,
-    journal: Arc<JournalQueue>,
+    journal: Arc<JournalQueue<JournalWait>>,
     remotes: Arc<Remotes>,
     repairs: Arc<Repairs>,
 }
@@ -53,7 +54,7 @@ impl Flushes {
         view: &SharedView,
         clock: &Arc<Clock>,
         peers: &Arc<Peers>,
-        journal: &Arc<JournalQueue>,
+        journal: &Arc<JournalQueue<JournalWait>>,
         remotes: &Arc<Remotes>,
         repairs: &Arc<Repairs>,
     ) -> Self {

@@ -4,9 +4,8 @@ use crate::authority::Authority;
 use crate::authority::barrier::WorkInFlight;
 use crate::cluster_clock::ClusterClock;
 use crate::copies::Replicator;
-use crate::copies::journal_queue::JournalQueue;
+use crate::copies::journal_wait::JournalWait;
 use crate::copies::readers::Readers;
-use crate::copies::trust::Trust;
 use crate::flushes::Flushes;
 use crate::memory::MemoryLimit;
 use crate::mirrors::Mirrors;
@@ -20,6 +19,8 @@ use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::ReadFrom;
 use ringcached_connections::Budget;
 use ringcached_namespace::NamespaceList;
+use ringcached_recovery::JournalQueue;
+use ringcached_recovery::Trust;
 use ringcached_remotes::Remotes;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -67,7 +68,7 @@ pub struct ReplicationParts {
     pub authority: Arc<Authority>,
     pub work: WorkInFlight,
     pub trust: Arc<Trust>,
-    pub journal: Arc<JournalQueue>,
+    pub journal: Arc<JournalQueue<JournalWait>>,
     pub readers: Arc<Readers>,
     pub receipts: Arc<Receipts>,
     pub removals: Arc<PendingRemovals>,

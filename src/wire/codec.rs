@@ -69,14 +69,17 @@ impl<'a> Message<'a> {
 }
 
 /// Appends a value without a length. Writing to memory cannot fail.
-pub(super) fn append(into: &mut Vec<u8>, value: &impl Encode) {
+pub fn append(into: &mut Vec<u8>, value: &impl Encode) {
     let start = into.len();
     let written = bincode::encode_into_writer(value, Appended(into), CODEC);
     debug_assert!(written.is_ok(), "{written:?} from byte {start}");
 }
 
 /// Decodes exactly one value.
-pub(super) fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+///
+/// # Errors
+/// If the bytes are anything else.
+pub fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
     match bincode::borrow_decode_from_slice(bytes, CODEC) {
         Ok((value, used)) if used == bytes.len() => Ok(value),
         Ok(_) => Err(DecodeError::Trailing),
@@ -128,7 +131,10 @@ impl Writer for Pieces<'_> {
 
 /// Decodes a list of at most `length_max` values. Memory grows as the values arrive, because an
 /// empty message of a few bits may take a hundred bytes in memory.
-pub(super) fn list<'de, T: BorrowDecode<'de, D::Context>, D: BorrowDecoder<'de>>(
+///
+/// # Errors
+/// If the list is longer, or a value is invalid.
+pub fn list<'de, T: BorrowDecode<'de, D::Context>, D: BorrowDecoder<'de>>(
     decoder: &mut D,
     length_max: usize,
 ) -> Result<Vec<T>, BincodeError> {

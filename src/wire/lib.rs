@@ -5,7 +5,6 @@
 //! arrived.
 
 mod codec;
-mod epochs;
 mod frame;
 pub mod gossip;
 mod hello;
@@ -23,8 +22,7 @@ mod sync;
 mod tests;
 mod version;
 
-pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX};
-pub use epochs::{WitnessJournal, decode_epochs, encode_epochs};
+pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX, append, decode, list};
 pub use frame::{
     FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
 };
@@ -37,7 +35,7 @@ pub use message::{
     Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Execute, Executed, Flush,
     FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest, Message,
     PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
-    SampledAccesses, SyncAnswer, SyncDone,
+    SampledAccesses, SyncAnswer, SyncDone, WitnessJournal,
 };
 pub use namespaces::NamespacesNotice;
 pub use outbox::{

@@ -48,7 +48,7 @@ pub enum Message<'a> {
     /// Tests whether a link carries full-size packets.
     PathProbe(PathProbe<'a>),
     /// Keys for the journal that the receiver keeps for the sender.
-    WitnessJournal(crate::WitnessJournal<'a>),
+    WitnessJournal(WitnessJournal<'a>),
     /// Grants a lease that covers reads too.
     ReadLease(ReadLease),
     /// Asks for a read lease back.
@@ -393,4 +393,20 @@ pub struct HandOverRemovals<'a> {
     pub call: u32,
     /// The entries, as [`HandedRemoval`](crate::HandedRemoval) encodes them.
     pub removals: &'a [u8],
+}
+
+/// Adds keys to the second copy of the sender's journal. The answer is an [`Ack`], which
+/// refuses if the receiver has closed the epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct WitnessJournal<'a> {
+    /// The call number.
+    pub call: u32,
+    /// The generation with which the sender's process started.
+    pub writer_started: u64,
+    /// The generation with which the epoch's witness started.
+    pub witness_started: u64,
+    /// The number of the epoch.
+    pub number: u32,
+    /// The hashes of the keys, eight bytes each in little endian.
+    pub hashes: &'a [u8],
 }

@@ -1,13 +1,13 @@
 //! A node without sockets or threads, which is small enough to build anew for each input.
 
 use ringcached_client::ClientBuilder;
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterView, NodeInfo, NodeState, Seeds};
 use ringcached_control::{Controller, ControllerConfig, DiscoveryScope};
 use ringcached_gossip::GossipConfig;
 use ringcached_node::testing::{NodeHost, NodeParts};
 use ringcached_node::{Remote, RemoteKind, RemotesConfig, Settings};
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_replication::SharedView;
 use ringcached_replication::testing::{self, START_MS, clock_at};
 use ringcached_ring::{Layout, Node, NodeId, Ring};

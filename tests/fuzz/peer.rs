@@ -155,9 +155,14 @@ fn check_payload(message: &Message<'_>) {
     {
         assert_eq!(wire::decode_info(&wire::encode_info(&info).unwrap()), Ok(info));
     } else if let Message::Epochs(bytes) = message
-        && let Ok(report) = wire::decode_epochs(bytes)
+        && let Ok(report) = ringcached_recovery::epochs::decode_epochs(bytes)
     {
-        assert_eq!(wire::decode_epochs(&wire::encode_epochs(&report)), Ok(report));
+        assert_eq!(
+            ringcached_recovery::epochs::decode_epochs(
+                &ringcached_recovery::epochs::encode_epochs(&report)
+            ),
+            Ok(report)
+        );
     }
 }
 

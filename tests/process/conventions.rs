@@ -32,6 +32,7 @@ const SIDE_EFFECTS: [(&str, &str); 9] = [
 #[test]
 fn pure_crates_have_no_side_effects() {
     let files = PURE_CRATES.iter().flat_map(|(name, _)| sources(&format!("src/{name}")));
+    let files = files.chain(sources("src/recovery/epochs"));
     assert_no_findings(files.filter(Source::is_product), side_effect);
 
     for (kind, names) in SIDE_EFFECTS {
@@ -87,6 +88,31 @@ fn linux_only(line: &str) -> Option<String> {
     let code = line.split("//").next()?;
     let sign = LINUX_ONLY.split(' ').find(|sign| code.contains(sign))?;
     Some(format!("move `{sign}` to src/os, and give it a fallback"))
+}
+
+/// The files that may read a value from the store. All others get it as an `ExportedItem`, or not at all.
+const VALUE_READERS: [&str; 6] = [
+    // Replies to clients, directly or through the node that they have asked.
+    "src/frontend/session/batch.rs",
+    "src/calls/replies.rs",
+    "src/node/local_reads.rs",
+    // It only compares two values.
+    "src/replication/worker/change.rs",
+    // These take nothing but exported items.
+    "src/replication/copies/batch.rs",
+    "src/node/warm/write.rs",
+];
+
+#[test]
+fn values_leave_a_node_only_through_an_exporter() {
+    let is_checked = |file: &Source| {
+        !file.path.starts_with("src/store/") && !VALUE_READERS.contains(&file.path.as_str())
+    };
+    let files = sources("src").into_iter().filter(Source::is_product).filter(is_checked);
+    assert_no_findings(files, |line| {
+        let reads = [".append_value(", ".large_value()"].iter().any(|call| line.contains(call));
+        reads.then(|| "pass the item through `Exporter::export`".to_owned())
+    });
 }
 
 /// `.ci/portable` goes by the name and a Mac by the attribute, and both should run the same tests.

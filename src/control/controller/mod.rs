@@ -44,7 +44,6 @@ use crate::upkeep::removal_hand_over::RemovalHandOver;
 use crate::wiring::{self, ControlParts};
 use pace::{SleepTimer, TickPace};
 use ringcached_calls::Peers;
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{
     Bootstrap, BuiltRings, Cause, HeldSecrets, Incompatibility, MemberChange, MemberChangeKind,
     MemberEvent, Members, NodeInfo, NodeState, RingBuild, SecretId, Seeds,
@@ -52,6 +51,7 @@ use ringcached_cluster::{
 use ringcached_gossip::IdInUse;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
@@ -274,7 +274,7 @@ impl Controller {
 
     /// Whether work may come up that only a tick would notice, and that somebody would wait for.
     fn expects_work(&self) -> bool {
-        self.reconciler.recorder().is_due()
+        self.reconciler.recovery().is_due()
             || self.drain.is_requested()
             || self.worker.store().flushes().scheduled_flush().is_some()
             || !self.authority.leases().holds_for_all(self.clock.now())
@@ -390,7 +390,7 @@ impl Controller {
         self.sleep.wake(self.clock.now());
         self.peers.linked(link);
         self.floors.start_over(link.node(), &mut self.out);
-        self.reconciler.epochs_mut().report_again(link.node());
+        self.reconciler.recovery_mut().handle_linked(link.node());
 
         self.unlinked.check_soon();
         self.check_links()?;
@@ -518,9 +518,11 @@ impl Controller {
                 self.reconciler.takeover_mut().leases().give_up_reads(node);
                 self.out.reply(link, ControlReply::Accept(call));
             }
-            ControlMessage::Epochs(report) => self.reconciler.handle_epoch_report(peer, *report),
+            ControlMessage::Epochs(report) => {
+                self.reconciler.handle_epoch_report(peer, *report, &mut self.out)
+            }
             ControlMessage::WitnessJournal { call, epoch, witness, keys } => {
-                let is_kept = self.reconciler.epochs_mut().keep(epoch, witness, &keys);
+                let is_kept = self.reconciler.recovery_mut().witness(epoch, witness, &keys);
                 self.out.reply(
                     link,
                     if is_kept { ControlReply::Accept(call) } else { ControlReply::Refuse(call) },
@@ -754,7 +756,7 @@ impl Controller {
     /// Whether the other nodes have this one's last journal, after [`Controller::poll_shutdown`].
     #[must_use]
     pub fn has_closed_epoch(&self) -> bool {
-        self.reconciler.recorder().is_closed()
+        self.reconciler.recovery().is_closed()
     }
 
     /// The ring for a warm file: the one by which this node has its items.
@@ -768,7 +770,7 @@ impl Controller {
     /// The epochs for a warm file.
     #[must_use]
     pub fn save_epochs(&self) -> EpochReport {
-        self.reconciler.recorder().epochs().save()
+        self.reconciler.recovery().epochs().save()
     }
 
     /// Hands the keys that are still to be removed, here or in remotes, over to other nodes, after

@@ -477,5 +477,5 @@ fn a_peer_stays_in_contact_while_the_info_of_its_new_generation_is_missing() {
     let notice = LivenessNotice { node: OTHER, generation, incarnation: 0, cause: Cause::Itself };
     controller.handle_event(&MemberEvent::Alive(notice), NOW).unwrap();
     controller.reconciler.advance_epochs(&mut controller.out);
-    assert_eq!(controller.reconciler.recorder().epochs().generation_of(OTHER), Some(generation));
+    assert_eq!(controller.reconciler.recovery().epochs().generation_of(OTHER), Some(generation));
 }

@@ -322,7 +322,7 @@ impl Coordinator {
             is_established: self.established == Some(rings.ballot),
             is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),
             has_majority: known.has_majority(Member::is_live),
-            has_quarantined: reconciler.recorder().epochs().has_quarantined(is_warm),
+            has_quarantined: reconciler.recovery().epochs().has_quarantined(is_warm),
         }
     }
 

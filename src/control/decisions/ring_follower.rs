@@ -344,7 +344,7 @@ impl RingFollower {
     /// Continues the work of the present phase, and tells the coordinators how far it is.
     pub(crate) fn advance(&mut self, reconciler: &mut Reconciler, out: &mut EffectQueue) {
         self.barrier.take_if(Barrier::is_over);
-        if reconciler.recorder().is_due() {
+        if reconciler.recovery().is_due() {
             reconciler.advance_epochs(out);
         }
         self.update_trust(reconciler.known());

@@ -5,9 +5,9 @@
 
 use crate::draining::HandOverScope;
 use crate::messages::SyncedBy;
-use ringcached_calls::InfoVersion;
-use ringcached_cluster::{NodeState, RingPhase};
+use ringcached_cluster::{InfoVersion, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::Stage;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 
@@ -204,9 +204,18 @@ impl Lifecycle {
         }
     }
 
+    pub(crate) fn stage(&self) -> Stage {
+        match self {
+            Self::Joining(_) | Self::Announcing(..) => Stage::Joining,
+            Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving => Stage::Executing,
+            Self::SteppingDown => Stage::SteppingDown,
+            Self::ShuttingDown | Self::Ended => Stage::ShuttingDown,
+        }
+    }
+
     /// Whether the node executes requests for the slots of which it is the primary.
     pub(crate) fn executes(&self) -> bool {
-        matches!(self, Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving)
+        self.stage() == Stage::Executing
     }
 }
 

@@ -5,21 +5,21 @@
 //! can change it. Nothing in here acts on what it knows.
 
 pub(crate) mod lifecycle;
-pub(crate) mod membership;
 pub(crate) mod own_state;
 
 use crate::configuration::NodeConfiguration;
 use crate::controller::ControllerConfig;
 use crate::messages::SyncedBy;
 use lifecycle::{Join, Lifecycle};
-use membership::Membership;
 use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Liveness, Member,
-    MemberEvent, Members, NodeInfo, NodeState, Quorum, RingState, RingTables, choose_coordinator,
+    MemberEvent, Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables,
+    choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::Situation;
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_telemetry::Clock;
 use ringcached_wire::NodeGeneration;
@@ -173,11 +173,16 @@ impl Knowledge {
         self.applied.as_ref().map_or(0, AppliedRings::read_fingerprint)
     }
 
-    /// Tells the ring that this node applies from other phases, and from those of other sides.
-    pub(crate) fn ring_id(&self) -> Option<u64> {
-        let rings = self.rings()?;
-        let future = rings.new.fingerprint().rotate_left(1) ^ rings.revision;
-        Some(self.ring_fingerprint() ^ future)
+    /// What recovery needs to know.
+    pub(crate) fn situation(&self, lacks_write_quorum: bool) -> Situation<'_> {
+        Situation {
+            me: self.info(),
+            stage: self.lifecycle().stage(),
+            rings: self.rings(),
+            membership: &self.membership,
+            peers: &self.peers,
+            lacks_write_quorum,
+        }
     }
 
     /// Whether a node owns slots before or after the present ring change.

@@ -12,8 +12,9 @@
 use super::lifecycle::{Join, Lifecycle, LifecycleEffect, LifecycleInput};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::transmit::{Answers, ControlCall};
-use ringcached_calls::InfoVersion;
-use ringcached_cluster::{ClusterSettings, Fitness, HeldSecrets, NodeInfo, NodeState, SecretId};
+use ringcached_cluster::{
+    ClusterSettings, Fitness, HeldSecrets, InfoVersion, NodeInfo, NodeState, SecretId,
+};
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;

@@ -5,8 +5,7 @@
 //! change is due.
 
 mod fallback;
-pub(crate) mod owned_slots;
-pub(crate) mod purging;
+mod recovering;
 mod rediscovery;
 pub(crate) mod status;
 mod view_publisher;
@@ -14,7 +13,6 @@ mod view_publisher;
 use crate::configuration::NodeConfiguration;
 use crate::controller::ControllerConfig;
 use crate::effects::{ControlEffect, EffectQueue};
-use crate::epochs::EpochRecorder;
 use crate::failover::Takeover;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{LifecycleEffect, LifecycleInput};
@@ -23,18 +21,19 @@ use crate::syncs::{PeerSyncs, SyncInput};
 use crate::transmit::ControlCall;
 use crate::wiring::{self, ControlParts};
 use fallback::Fallback;
-use purging::Purging;
 use rediscovery::Rediscovery;
-use ringcached_calls::{InfoVersion, Peers};
-use ringcached_cluster::epochs::{EpochReport, Epochs};
+use ringcached_calls::Peers;
 use ringcached_cluster::{
-    AppliedRings, Cause, Fitness, HeldSecrets, Incompatibility, LivenessNotice, Member,
-    MemberChange, MemberChangeKind, MemberEvent, NodeInfo, Primaries, RingPhase, RingState,
+    AppliedRings, Cause, Fitness, HeldSecrets, Incompatibility, InfoVersion, LivenessNotice,
+    Member, MemberChange, MemberChangeKind, MemberEvent, NodeInfo, Primaries, RingPhase, RingState,
     SecretId,
 };
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::epochs::EpochReport;
+use ringcached_recovery::{Recovery, Trust};
 use ringcached_replication::{
-    Authority, Barrier, Flushes, Namespaces, Repairs, ReplicationParts, Router, WorkInFlight,
+    Authority, Barrier, Flushes, JournalWait, Namespaces, Repairs, ReplicationParts, Router,
+    WorkInFlight,
 };
 use ringcached_ring::{NodeId, RingError};
 use ringcached_store::Store;
@@ -71,10 +70,11 @@ pub(crate) struct Reconciler {
     syncs: PeerSyncs,
     /// The receivers of this ring change's `fill`, for as long as a retry may rely on it.
     fill_receivers: Option<Vec<NodeId>>,
-    recorder: EpochRecorder,
+    recovery: Recovery<JournalWait>,
+    trust: Arc<Trust>,
+    min_nodes_for_writes: usize,
     resyncs_at_announce: u64,
     fallback: Fallback,
-    purging: Purging,
     rediscovery: Rediscovery,
 }
 
@@ -89,9 +89,12 @@ impl Reconciler {
         router: &Rc<Router>,
         started: Timestamp,
     ) -> Self {
+        parts.repairs.set_last_own_version(parts.store.versions().last_version());
         Self {
-            recorder: EpochRecorder::new(
-                wiring::recorder_parts(parts, config),
+            trust: Arc::clone(&parts.trust),
+            min_nodes_for_writes: config.min_nodes_for_writes,
+            recovery: Recovery::new(
+                wiring::recovery_handles(parts),
                 saved,
                 &info,
                 config.detection_time,
@@ -127,15 +130,6 @@ impl Reconciler {
             fill_receivers: None,
             resyncs_at_announce: 0,
             fallback: Fallback::default(),
-            purging: Purging::new(
-                &parts.store,
-                &parts.view,
-                &parts.clock,
-                &parts.repairs,
-                &parts.trust,
-                &parts.mirrors,
-                &parts.telemetry.watch,
-            ),
             rediscovery: Rediscovery::new(config.rediscovery_period),
             router: Rc::clone(router),
             store: Arc::clone(&parts.store),
@@ -164,25 +158,25 @@ impl Reconciler {
 
     /// Whether no items are left of the slots that this node has given up.
     pub(crate) fn is_purged(&self) -> bool {
-        self.purging.is_idle()
+        self.recovery.is_purged()
     }
 
     /// Whether this node has dropped all that it has to, and the others know that it may write.
     pub(crate) fn are_epochs_ready(&self) -> bool {
-        self.recorder.is_ready() && !self.purging.is_dropping()
+        self.recovery.is_ready()
     }
 
     /// A peer accepts an announcement once it has synced this node, which says nothing of later syncs.
     pub(crate) fn has_asked_for_sync_since_announce(&self) -> bool {
-        self.recorder.resyncs() > self.resyncs_at_announce
+        self.recovery.resyncs() > self.resyncs_at_announce
     }
 
-    pub(crate) fn recorder(&self) -> &EpochRecorder {
-        &self.recorder
+    pub(crate) fn recovery(&self) -> &Recovery<JournalWait> {
+        &self.recovery
     }
 
-    pub(crate) fn epochs_mut(&mut self) -> &mut Epochs {
-        self.recorder.epochs_mut()
+    pub(crate) fn recovery_mut(&mut self) -> &mut Recovery<JournalWait> {
+        &mut self.recovery
     }
 
     /// Whether no failover and no sync is under way.
@@ -194,12 +188,11 @@ impl Reconciler {
 
     /// Builds and publishes the view from all that is known.
     pub(crate) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
-        self.view.update_write_quorum(self.recorder.write_quorum(), &self.known, out);
+        self.view.update_write_quorum(self.write_quorum(), &self.known, out);
         self.view.update_partition_claim(&self.known, out);
         let view = self.known.build_view()?;
         self.takeover.hold_back(&self.fallback.update(&view, self.known.me()));
-        self.purging.prepare_for(&view, &self.known);
-        self.recorder.prepare_for(&view, &self.known);
+        self.recover(out, |recovery, situation| recovery.prepare_for(&view, situation));
         let executes = view.executes(self.known.me());
         self.takeover.leases().set_executes(executes);
         self.view.publish(view, &self.known);
@@ -261,13 +254,13 @@ impl Reconciler {
             LifecycleEffect::StopExecuting => {
                 self.authority.step_down();
                 self.forget_fill();
-                self.recorder.stop();
+                self.stop_writing();
                 self.begun_work = Some(self.work.barrier(None));
             }
             LifecycleEffect::Resume => self.authority.resume(),
             LifecycleEffect::Announce => self.known.own_mut().gossip_state(out),
             LifecycleEffect::CallPeers => {
-                self.resyncs_at_announce = self.recorder.resyncs();
+                self.resyncs_at_announce = self.recovery.resyncs();
                 let now = self.clock.now();
                 let peers = self.known.peers_to_call(now);
                 self.known.own_mut().call_peers(peers, &self.store, now, out);
@@ -461,7 +454,8 @@ impl Reconciler {
             }
             MemberChangeKind::Returned | MemberChangeKind::Found => {
                 self.rediscovery.found(node);
-                self.recorder.mark_absent(node, &self.known);
+                self.recovery
+                    .mark_absent(node, &self.known.situation(self.authority.lacks_write_quorum()));
                 // A node that was down may have kept links, which cannot outlive its generation. If
                 // the next view counted on them, the writes with copies on them would fail.
                 if let Some(peer) = self.peers.get(node) {
@@ -491,7 +485,7 @@ impl Reconciler {
         why: Incompatibility,
         out: &mut EffectQueue,
     ) -> Result<bool, RingError> {
-        let is_new = self.known.membership_mut().mark_incompatible(peer, why);
+        let is_new = self.known.membership_mut().mark_incompatible(peer.node, peer.generation, why);
         if is_new {
             self.publish(out)?;
             self.repairs.stale.forget(peer.node);
@@ -501,7 +495,7 @@ impl Reconciler {
 
     /// Records that a node shuts down. The next view sends it no more copies.
     pub(crate) fn mark_shutting_down(&mut self, peer: NodeGeneration) {
-        self.known.membership_mut().mark_shutting_down(peer);
+        self.known.membership_mut().mark_shutting_down(peer.node, peer.generation);
     }
 
     /// Greets the nodes that went down, if that is due. `live` counts the other live nodes.
@@ -617,12 +611,12 @@ impl Reconciler {
 
     /// Asks all other nodes to sync this one again.
     pub(crate) fn ask_for_resyncs(&mut self) {
-        self.recorder.ask_for_resyncs(|_| true);
+        self.recovery.ask_for_resyncs(|_| true);
     }
 
     /// Passes on what was written here while this node missed phases, and asks for what it has gained.
     pub(crate) fn make_up_for_missed_phases(&mut self, fingerprint_before: u64) {
-        self.recorder.stop();
+        self.stop_writing();
         self.syncs.sync_all(&self.known);
         if fingerprint_before != self.known.ring_fingerprint() && self.known.owns(self.known.me()) {
             // Peers may have sent the new slots already, when this node had no use for them.
@@ -674,7 +668,7 @@ impl Reconciler {
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        let epochs = self.recorder.epochs();
+        let epochs = self.recovery.epochs();
         let is_caught_up = self.known.lifecycle().executes() || epochs.is_informed();
         // The marks of a node that has left the ring only have to be cleared.
         let takes_values = |node| {
@@ -684,27 +678,6 @@ impl Reconciler {
         };
         self.syncs.advance(input, &takes_values, now, out);
     }
-
-    pub(crate) fn handle_epoch_report(&mut self, from: NodeGeneration, report: EpochReport) {
-        if self.epochs_mut().handle_report(from.generation, report) {
-            self.syncs.resync(from.node);
-        }
-    }
-
-    /// Brings the epochs and the store in line with all inputs so far.
-    pub(crate) fn advance_epochs(&mut self, out: &mut EffectQueue) {
-        self.purging.advance(out);
-        self.recorder.advance(&self.known, &mut self.purging, out);
-        let quorum = self.recorder.write_quorum();
-        if quorum != self.view.write_quorum() {
-            self.view.update_write_quorum(quorum, &self.known, out);
-        }
-        if self.purging.take_shown_items() {
-            for node in self.known.membership().live_others() {
-                self.syncs.resync(node);
-            }
-        }
-    }
 }
 
 impl fmt::Debug for Reconciler {
@@ -713,7 +686,7 @@ impl fmt::Debug for Reconciler {
             .field("own", self.known.own())
             .field("rings", &self.known.rings())
             .field("syncs", &self.syncs)
-            .field("epochs", &self.recorder)
+            .field("epochs", &self.recovery)
             .finish_non_exhaustive()
     }
 }

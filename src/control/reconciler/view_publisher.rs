@@ -103,6 +103,11 @@ impl ViewPublisher {
         self.view.publish(with_unknown_peers(view, known));
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
         // has read.
+        self.invalidate_caches();
+    }
+
+    /// Drops this node's mirrors, and has its clients empty their near caches.
+    pub(crate) fn invalidate_caches(&self) {
         self.mirrors.invalidate_all();
         self.watch.announce(ChangeNotice::All, self.clock.now());
     }

@@ -6,8 +6,8 @@
 use super::digests::{ComparisonState, DigestComparison};
 use crate::effects::EffectQueue;
 use crate::transmit::ControlNotice;
-use ringcached_calls::{InfoVersion, OverviewCell, Peers};
-use ringcached_cluster::Members;
+use ringcached_calls::{OverviewCell, Peers};
+use ringcached_cluster::{InfoVersion, Members};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{
     CheckState, Marks, Repairs, Router, SyncReason, SyncScope, TransferOutcome, encode_floors_since,

@@ -537,13 +537,13 @@ impl Running {
             let cluster = std::mem::take(&mut *self.saved.locked());
             let contents = WarmContents {
                 store: &replication.store,
+                exporter: &replication.trust.exporter(),
                 outbox: outbox.as_ref(),
                 ring: cluster.ring.as_ref(),
                 epochs: cluster.epochs.as_ref(),
                 removals: &replication.removals.save(),
             };
-            let is_withheld = replication.trust.withheld_slots();
-            let written = warm.write(contents, warm_stop, is_withheld, &self.server.stopper);
+            let written = warm.write(contents, warm_stop, &self.server.stopper);
             info!("{}", written.inspect_err(|why| error!("{why}"))?);
         }
         ended

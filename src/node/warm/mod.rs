@@ -21,10 +21,10 @@ use crate::server::cluster_config::ClusterConfig;
 use draft::{DraftFile, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_connections::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_replication::ReplicationParts;
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::Store;
@@ -206,16 +206,12 @@ impl WarmRestart {
 
     /// Writes the memory, which must not change any more. Returns what to log about it.
     ///
-    /// The slots that the node withholds as a bridge are left out, because the next process would not
-    /// know that they may have old values.
-    ///
     /// # Errors
     /// If the file is missing although the next start needs it.
     pub(crate) fn write(
         self,
         contents: WarmContents<'_>,
         mut stop_state: WarmStop,
-        is_withheld: impl Fn(u32) -> bool,
         stopper: &Stopper,
     ) -> io::Result<String> {
         let shown = self.path.display().to_string();
@@ -235,7 +231,7 @@ impl WarmRestart {
         // A node that waits for a place on the ring holds on to what it had.
         let keeps_all = stop_state.is_joining && kept.is_empty();
         let is_drained = !keeps_all && kept.is_empty();
-        let keeps = |slot| (keeps_all || kept.contains(slot)) && !is_withheld(slot);
+        let keeps = |slot| keeps_all || kept.contains(slot);
         let Self { path, draft, .. } = self;
         let written = write::write(contents, &header, now, wall, keeps, is_cut_short, draft.file());
         let kept = written.and_then(|written| {

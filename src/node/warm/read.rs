@@ -73,8 +73,8 @@ pub(super) fn read(
         reading.read_in.cluster.ring = Some(ring.ok_or(ReadError::Damaged)?);
     }
     if !reading.epochs.is_empty() {
-        let saved =
-            ringcached_wire::decode_epochs(&reading.epochs).map_err(|_| ReadError::Damaged)?;
+        let saved = ringcached_recovery::epochs::decode_epochs(&reading.epochs)
+            .map_err(|_| ReadError::Damaged)?;
         reading.read_in.cluster.epochs = Some(saved);
     }
     if !reading.outbox.is_empty() {

@@ -3,8 +3,9 @@
 use super::format::{ChecksumSeeds, ChunkHead, FileHeader, FileOrigin, HEADER_BYTES};
 use super::read::{Requirements, read};
 use super::write::{WarmContents, write};
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::Exporter;
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_ring::Ring;
 use ringcached_store::Store;
 use ringcached_wire::SavedOutbox;
@@ -37,7 +38,8 @@ pub fn write_warm_file(
     let origin = FileOrigin { cluster: Some(1), node: None };
     let floor = store.flushes().flush_floor(now);
     let header = FileHeader { origin, written: now, floor, flush_at: None };
-    let contents = WarmContents { store, outbox, ring, epochs, removals: &[] };
+    let exporter = &Exporter::of_new_values();
+    let contents = WarmContents { store, exporter, outbox, ring, epochs, removals: &[] };
     let mut file = Vec::new();
     // Writing to memory does not fail.
     let _ = write(contents, &header, now, now, |_| true, || false, &mut file);

@@ -10,6 +10,7 @@ use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
 };
+use ringcached_recovery::{Exporter, Trust};
 use ringcached_replication::SharedView;
 use ringcached_ring::{KeyHash, Node, Ring};
 use ringcached_store::{FullWalk, MergeOutcome, StoreConfig};
@@ -113,8 +114,17 @@ fn wanted(now: Timestamp) -> Requirements {
     Requirements { origin: ALONE, joins: false, seed: SEED, now }
 }
 
+static NEW_VALUES: Exporter<'_> = Exporter::of_new_values();
+
 fn only(store: &Store) -> WarmContents<'_> {
-    WarmContents { store, outbox: None, ring: None, epochs: None, removals: &[] }
+    WarmContents {
+        store,
+        exporter: &NEW_VALUES,
+        outbox: None,
+        ring: None,
+        epochs: None,
+        removals: &[],
+    }
 }
 
 fn read_again(bytes: &[u8], now: Timestamp, store: &Store) -> Result<ReadIn, ReadError> {
@@ -183,7 +193,7 @@ fn the_bytes_of_a_warm_file_never_change() {
     put(&before, SEED, b"key", &ReplicatedItem { expiry, body, ..item(2, b"") });
     before.replica().forgotten().raise(3, Version(10));
     before.flushes().raise_prefix_floors(&[(&b"old:"[..], item(1, b"").version)]);
-    let epochs = ringcached_cluster::epochs::EpochReport { sequence: 7, ..Default::default() };
+    let epochs = ringcached_recovery::epochs::EpochReport { sequence: 7, ..Default::default() };
     let entry = OutboxEntry { made_ms: 4, change: KeyChange::Delete, key: Some(b"k"[..].into()) };
     let outbox = SavedOutbox {
         history: Some(1),
@@ -198,6 +208,7 @@ fn the_bytes_of_a_warm_file_never_change() {
     let golden = from_hex(include_str!("format-1.hex"));
     let contents = WarmContents {
         store: &before,
+        exporter: &NEW_VALUES,
         outbox: Some(&outbox),
         ring: Some(&ring),
         epochs: Some(&epochs),
@@ -302,7 +313,7 @@ fn a_cluster_node_keeps_its_epochs_and_the_namespaces_that_it_followed() {
     let table = |text: &str| text.parse::<NamespaceList>().unwrap().into();
     let before = mixed();
     before.set_namespaces(&table("default,copies=hot"));
-    let epochs = ringcached_cluster::epochs::EpochReport { sequence: 7, ..Default::default() };
+    let epochs = ringcached_recovery::epochs::EpochReport { sequence: 7, ..Default::default() };
     let origin = FileOrigin { cluster: Some(1), node: Some(NodeId(1)) };
     let mut bytes = Vec::new();
     let header = FileHeader { origin, ..header(&before) };
@@ -486,7 +497,7 @@ impl Folder {
     /// Writes the memory of a node that ends.
     fn end(begun: LoadedMemory, store: &Store, stop_state: WarmStop) -> String {
         let warm = begun.read.unwrap().discard().unwrap();
-        warm.write(only(store), stop_state, |_| false, &Stopper::default()).unwrap()
+        warm.write(only(store), stop_state, &Stopper::default()).unwrap()
     }
 }
 
@@ -622,14 +633,16 @@ fn a_node_that_waits_for_its_slots_keeps_all_items() {
 fn the_slots_that_a_bridge_withholds_are_not_written() {
     let store = mixed();
     let slot_of = |key: &[u8]| store.replica().slot(KeyHash::new(SEED, key));
-    let is_withheld = |slot: u32| slot == slot_of(b"plain");
+    let trust = Trust::default();
+    trust.contest(slot_of(b"plain"), NOW);
+    let contents = WarmContents { exporter: &trust.exporter(), ..only(&store) };
     let mut expected = all(&store, NOW);
-    expected.retain(|key, _| !is_withheld(slot_of(key)));
+    expected.retain(|key, _| slot_of(key) != slot_of(b"plain"));
     let without_slots = WarmStop { is_joining: true, node: NodeId(99), ..stop_state(1) };
     for state in [stop_state(1), without_slots] {
         let folder = Folder::new();
         let warm = folder.begin().unwrap().read.unwrap().discard().unwrap();
-        let said = warm.write(only(&store), state, is_withheld, &Stopper::default()).unwrap();
+        let said = warm.write(contents, state, &Stopper::default()).unwrap();
         assert!(all(&folder.begin().unwrap().store, NOW).keys().eq(expected.keys()), "{said}");
     }
 }
@@ -655,7 +668,7 @@ fn a_file_that_cannot_be_written_is_a_failure_unless_the_node_was_drained() {
         let folder = Folder::new();
         let warm = folder.begin().unwrap().read.unwrap().discard().unwrap();
         fs::create_dir(folder.file()).unwrap();
-        let written = warm.write(only(&empty()), state, |_| false, &Stopper::default());
+        let written = warm.write(only(&empty()), state, &Stopper::default());
         assert_eq!(written.is_err(), is_failure, "{written:?}");
     }
 }

@@ -4,8 +4,9 @@ use super::format::{
     ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, NAMESPACES, OUTBOX,
     PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
 };
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
+use ringcached_recovery::Exporter;
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_ring::Ring;
 use ringcached_store::{FullWalk, Store, StoredItem};
 use ringcached_wire::{PrefixFlush, SavedOutbox};
@@ -16,6 +17,7 @@ use std::mem;
 #[derive(Clone, Copy)]
 pub(crate) struct WarmContents<'a> {
     pub(crate) store: &'a Store,
+    pub(crate) exporter: &'a Exporter<'a>,
     pub(crate) outbox: Option<&'a SavedOutbox>,
     pub(crate) ring: Option<&'a Ring>,
     pub(crate) epochs: Option<&'a EpochReport>,
@@ -37,7 +39,7 @@ pub(super) struct WrittenFile {
 /// The current time is given by the node's clock and by the wall clock, because the next process
 /// reads the file by the wall clock. Writing stops early once `is_cut_short` returns true.
 pub(super) fn write(
-    WarmContents { store, outbox, ring, epochs, removals }: WarmContents<'_>,
+    WarmContents { store, exporter, outbox, ring, epochs, removals }: WarmContents<'_>,
     header: &FileHeader,
     now: Timestamp,
     by_wall: Timestamp,
@@ -63,7 +65,11 @@ pub(super) fn write(
     while has_more {
         let mut outcome = Ok(());
         has_more = store.replica().list(&mut walk, now, |hash, key, found| {
-            if outcome.is_ok() && keeps(store.replica().slot(hash)) {
+            let slot = store.replica().slot(hash);
+            if outcome.is_ok()
+                && keeps(slot)
+                && let Some(found) = exporter.export(slot, found).whole()
+            {
                 let mut meta = found.meta();
                 meta.expiry = meta.expiry.by_other_clock(now, by_wall);
                 outcome = writing.item(key, meta, found);
@@ -89,7 +95,7 @@ pub(super) fn write(
         writing.prefix_floors(store)?;
     }
     let ring = ring.map(Ring::to_bytes).unwrap_or_default();
-    let epochs = epochs.map(ringcached_wire::encode_epochs).unwrap_or_default();
+    let epochs = epochs.map(ringcached_recovery::epochs::encode_epochs).unwrap_or_default();
     let outbox = outbox.map(SavedOutbox::to_bytes).unwrap_or_default();
     for (kind, bytes) in
         [(RING, &*ring), (EPOCHS, &epochs), (OUTBOX, &outbox), (REMOVALS, removals)]

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use ringcached_cluster::{ClusterView, Primaries};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Meta, RecacheState, Timestamp, Version};
+use ringcached_recovery::ExportedItem;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::StoredItem;
 use ringcached_wire::{
     EncodedReceipt, QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem,
 };
@@ -143,7 +143,7 @@ impl CopyBatch {
         &mut self,
         to: NodeId,
         key: &[u8],
-        item: &StoredItem<'_>,
+        item: ExportedItem<'_>,
         content: CopyContent,
     ) {
         self.add_item(to, None, key, item, content);
@@ -176,13 +176,12 @@ impl CopyBatch {
         to: NodeId,
         write: Option<CopiedWrite>,
         key: &[u8],
-        item: &StoredItem<'_>,
+        item: ExportedItem<'_>,
         content: CopyContent,
     ) -> usize {
         let number = self.call_to(to);
-        self.calls[number].add(write, key, item, content);
+        self.bytes += key.len() + self.calls[number].add(write, key, item, content);
         self.items += 1;
-        self.bytes += key.len() + if content == CopyContent::Whole { item.value_len() } else { 0 };
         number
     }
 
@@ -268,31 +267,34 @@ impl CopyCall {
         Self { to, items: SmallVec::new(), bytes, receipts: SmallVec::new(), is_optional: false }
     }
 
+    /// Returns the bytes of the value that it has added.
     fn add(
         &mut self,
         write: Option<CopiedWrite>,
         key: &[u8],
-        item: &StoredItem<'_>,
+        item: ExportedItem<'_>,
         content: CopyContent,
-    ) {
-        let is_tombstone = item.is_tombstone() || content == CopyContent::Withheld;
-        let large_value =
-            if is_tombstone { None } else { item.large_value().map(Bytes::from_owner) };
-        let is_copied = !is_tombstone && large_value.is_none();
+    ) -> usize {
+        let mut meta = item.meta();
+        let whole = if content == CopyContent::Whole { item.whole() } else { None };
+        if whole.is_none() {
+            meta.version = meta.version.predecessor();
+        }
+        let value = whole.filter(|item| !item.is_tombstone());
+        let large_value = value.and_then(|item| item.large_value()).map(Bytes::from_owner);
+        let copied = if large_value.is_none() { value } else { None };
         // The store copies whole words.
-        let value_room = if is_copied { item.value_len().next_multiple_of(4) } else { 0 };
+        let value_room = copied.map_or(0, |item| item.value_len().next_multiple_of(4));
         self.bytes.reserve(key.len() + value_room);
         self.bytes.extend_from_slice(key);
         let key_end = self.bytes.len();
-        if is_copied {
+        if let Some(item) = copied {
             item.append_value(&mut self.bytes);
         }
         let value_end = self.bytes.len();
-        let mut meta = item.meta();
-        if content == CopyContent::Withheld {
-            meta.version = meta.version.predecessor();
-        }
+        let is_tombstone = value.is_none();
         self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
+        value.map_or(0, |item| item.value_len())
     }
 
     pub(crate) fn receiver(&self) -> NodeId {
@@ -347,6 +349,7 @@ mod tests {
     use super::*;
     use crate::testing::{START_MS, parts_of};
     use ringcached_protocol::item::{Expiry, HashedKey, Key, Op, StoreMode, StoreOp};
+    use ringcached_recovery::Exporter;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
@@ -357,7 +360,8 @@ mod tests {
         let set = Op::Store(StoreOp::new(StoreMode::Set, &value, Expiry::Never));
         let key = HashedKey::new(0, Key::new(b"k").unwrap());
         parts.store.apply(key, parts.clock.now(), &set, |_, item| {
-            batch.add_transferred(NodeId(2), b"k", item.unwrap(), CopyContent::Whole);
+            let item = Exporter::of_new_values().export(0, item.unwrap());
+            batch.add_transferred(NodeId(2), b"k", item, CopyContent::Whole);
         });
         batch
     }

@@ -2,18 +2,15 @@
 //! does not reach.
 
 pub(crate) mod batch;
-pub(crate) mod journal_queue;
 pub(crate) mod journal_wait;
 pub(crate) mod memory;
 pub(crate) mod readers;
 pub(crate) mod sender;
 #[cfg(test)]
 mod tests;
-pub(crate) mod trust;
 pub(crate) mod wait;
 
 use crate::copies::batch::{CopiedWrite, CopyBatch, CopyCall, CopyContent};
-use crate::copies::journal_queue::JournalQueue;
 use crate::copies::journal_wait::JournalWait;
 use crate::copies::memory::{CopyMemory, CountedCopies};
 use crate::copies::readers::Readers;
@@ -25,8 +22,8 @@ use ringcached_calls::{Call, CallHandler, CallOutcome, Peer, Peers, send_message
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Key, Timestamp};
+use ringcached_recovery::{ExportedItem, JournalQueue};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::StoredItem;
 use ringcached_wire::{EncodedReceipt, Invalidate, Message, MirrorTerms};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -36,7 +33,7 @@ use std::sync::Arc;
 pub(crate) struct Replicator {
     me: NodeId,
     repairs: Arc<Repairs>,
-    journal: Arc<JournalQueue>,
+    journal: Arc<JournalQueue<JournalWait>>,
     readers: Arc<Readers>,
     holders: Arc<MirrorHolders>,
 }
@@ -44,20 +41,18 @@ pub(crate) struct Replicator {
 /// An item that a request has just written, and that is still locked.
 pub(crate) struct WrittenItem<'a> {
     pub(crate) key: Key<'a>,
-    pub(crate) item: &'a StoredItem<'a>,
+    pub(crate) item: ExportedItem<'a>,
     pub(crate) write: CopiedWrite,
     pub(crate) receipts: &'a [EncodedReceipt],
     /// Which owners are meant to keep it.
     pub(crate) copies: Copies,
-    /// Whether its value has to stay on this node, which may yet have to drop it as a bridge.
-    pub(crate) is_withheld: bool,
 }
 
 impl Replicator {
     pub(crate) fn new(
         me: NodeId,
         repairs: &Arc<Repairs>,
-        journal: &Arc<JournalQueue>,
+        journal: &Arc<JournalQueue<JournalWait>>,
         readers: &Arc<Readers>,
         holders: &Arc<MirrorHolders>,
     ) -> Self {
@@ -78,7 +73,7 @@ impl Replicator {
         placed: &PlacedKey,
         written: &WrittenItem<'_>,
     ) {
-        let WrittenItem { copies, is_withheld, .. } = *written;
+        let WrittenItem { item, copies, .. } = *written;
         let hash = placed.hash();
         let needs_all = view.needs_all(placed);
         let (owners, write_only) = view.owners_for_write(placed);
@@ -93,9 +88,8 @@ impl Replicator {
             if node == self.me {
                 continue;
             }
-            let mut content = CopyContent::for_owner(node, self.me, copies, view, hash);
-            if is_withheld && content == CopyContent::Whole {
-                content = CopyContent::Withheld;
+            let content = CopyContent::for_owner(node, self.me, copies, view, hash);
+            if item.whole().is_none() && content == CopyContent::Whole {
                 self.repairs.stale.mark_withheld(node, view.slot(hash));
             }
             if !view.roster().keeps_copies(owner) {

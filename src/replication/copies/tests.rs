@@ -220,7 +220,7 @@ fn a_write_whose_replica_goes_down_waits_for_the_journal_and_then_for_the_read_l
     let missed = scene.parts.journal.take();
     assert_eq!((missed.keys.len(), missed.missed_by), (1, vec![REPLICA]));
     assert!(scene.parts.readers.awaited().is_empty());
-    missed.calls.into_iter().for_each(JournalWait::finish);
+    missed.waits.into_iter().for_each(JournalWait::finish);
     assert!(!sent.is_over(Waker::noop()));
     scene.parts.readers.remove(REPLICA);
     assert_eq!(sent.confirmation(waits, &scene.parts.peers), Confirmation::Complete);
@@ -233,7 +233,7 @@ fn a_write_that_misses_its_replica_fails_unless_it_is_journaled() {
         |parts| fail_waiting_writes(&parts.peers, REPLICA),
         |parts| {
             parts.peers.down(REPLICA);
-            parts.journal.take().calls.into_iter().for_each(JournalWait::fail);
+            parts.journal.take().waits.into_iter().for_each(JournalWait::fail);
         },
     ];
     for fault in faults {

@@ -1,6 +1,5 @@
 //! Stores the copies that other nodes send, for a write or in a slot sync.
 
-use crate::copies::trust::Trust;
 use crate::flushes::Flushes;
 use crate::worker::Worker;
 use crate::worker::executor::Executor;
@@ -10,6 +9,7 @@ use ringcached_links::Link;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
+use ringcached_recovery::Trust;
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX};

@@ -15,7 +15,6 @@
 pub(crate) mod counters;
 mod in_flight;
 mod pass;
-pub(crate) mod purge;
 pub(crate) mod recent_reads;
 pub(crate) mod refill;
 pub(crate) mod stale_slots;
@@ -26,11 +25,12 @@ pub(crate) mod transfers;
 pub(crate) mod verdict;
 
 use crate::repair::counters::SyncCounters;
-use crate::repair::purge::Purges;
 use crate::repair::stale_slots::StaleSlots;
 use crate::repair::transfers::Transfers;
 use ringcached_protocol::item::Version;
+use ringcached_recovery::Purges;
 use ringcached_telemetry::RecentDrops;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The repairs that this node owes, and those that it has made. Workers find the need for them, the
@@ -44,7 +44,7 @@ pub struct Repairs {
     /// The totals of all syncs.
     pub sync_counters: SyncCounters,
     /// The removal of items that this node must no longer serve.
-    pub purges: Purges,
+    pub purges: Arc<Purges>,
     /// Why items were dropped lately.
     pub drops: RecentDrops,
     last_own_version: AtomicU64,

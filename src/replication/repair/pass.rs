@@ -347,7 +347,7 @@ impl Pass {
         let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
         let store = worker.store();
         let fence = LazyCell::new(|| store.versions().fence(now));
-        let is_withheld = worker.withheld_values();
+        let exporter = worker.exporter();
         let mut repaired = 0;
         for number in 0..self.wanted.len() {
             if number % PREFETCH_MAX == 0 {
@@ -377,9 +377,11 @@ impl Pass {
                 let mut content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
-                if content == CopyContent::Whole && is_withheld(entry.hash, item) {
+                let slot = store.replica().slot(entry.hash);
+                let item = exporter.export(slot, item);
+                if content == CopyContent::Whole && item.whole().is_none() {
                     content = CopyContent::Withheld;
-                    self.repairs.stale.mark_withheld(by, store.replica().slot(entry.hash));
+                    self.repairs.stale.mark_withheld(by, slot);
                     // After a heal the epoch is about to close, so a few more attempts are worth the wait.
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }

@@ -28,7 +28,7 @@ impl Refills {
         let now = worker.now();
         let sequence = worker.epoch_sequence();
         let mut batch = CopyBatch::for_refill(store.versions().fence(now));
-        let is_withheld = worker.withheld_values();
+        let exporter = worker.exporter();
         for &hash in hashes {
             // Only the primary knows that no write below the fence is still on its way.
             if worker.router().primary_for_read(hash) != Primary::Me
@@ -37,7 +37,9 @@ impl Refills {
                 continue;
             }
             store.replica().find(hash, now, |key, item| {
-                if worker.copies_of(key, item) == Copies::Hot && !is_withheld(hash, item) {
+                let is_hot = worker.copies_of(key, item) == Copies::Hot;
+                let item = exporter.export(store.replica().slot(hash), item);
+                if is_hot && item.whole().is_some() {
                     batch.add_transferred(to, key.bytes(), item, CopyContent::Whole);
                     worker.counters().replicas_refilled.add(1);
                 }

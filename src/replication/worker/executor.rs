@@ -13,6 +13,7 @@ use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
     Response, Timestamp, VERSION_UNIX_MS_MAX, Version, reads_only,
 };
+use ringcached_recovery::Exporter;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{
     CopySource, MergeOutcome, Precedent, ReadMode, SharedValue, StoredItem, WorkerStore,
@@ -392,8 +393,11 @@ impl<'a> Executor<'a> {
         let worker = self.worker;
         let tag = self.tagged.map(|(tag, _)| tag);
         let is_repeated = tag.is_some_and(|tag| !tag.attempt.is_first());
-        let withheld = (!is_alone && (is_repeated || op.builds_on_old_value()))
-            .then(|| worker.withheld_values());
+        let exporter = if !is_alone && (is_repeated || op.builds_on_old_value()) {
+            worker.trust.exporter()
+        } else {
+            Exporter::of_new_values()
+        };
         let decided = Cell::new(Decision::Execute);
         let old_version = Cell::new(Version::ZERO);
         let veto = |precedent: Precedent<'_>| {
@@ -418,14 +422,13 @@ impl<'a> Executor<'a> {
                     _ => None,
                 };
                 if !is_alone && let Some(placed) = placed {
-                    let is_withheld = withheld.as_ref().is_some_and(|has| has(key.hash, item));
                     let makes_version = has_changed && !matches!(op, Op::Get(_) | Op::Touch(_));
                     let write = CopiedWrite { key: key.hash, makes_version, queued };
                     let receipts =
                         &self.issue_receipt(key.hash, decision, old_version.get(), outcome, item);
                     let copies = worker.copies_of(key.key, item);
-                    let written =
-                        WrittenItem { key: key.key, item, write, receipts, copies, is_withheld };
+                    let item = exporter.export(worker.store.replica().slot(key.hash), item);
+                    let written = WrittenItem { key: key.key, item, write, receipts, copies };
                     self.replicate(placed, &written);
                 }
             }

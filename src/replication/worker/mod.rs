@@ -11,7 +11,6 @@ use crate::copies::Replicator;
 use crate::copies::batch::CopyBatch;
 use crate::copies::memory::CopyMemory;
 use crate::copies::sender::CopySender;
-use crate::copies::trust::Trust;
 use crate::mirrors::Mirrors;
 use crate::mirrors::hot::HotMirrors;
 use crate::namespaces::WorkerNamespaces;
@@ -25,6 +24,7 @@ use ringcached_calls::{CallOutcome, Completion, Rpc};
 use ringcached_cluster::{ClusterView, OnRing, ReadFrom};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
+use ringcached_recovery::{Exporter, Trust};
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, StoredItem, WorkerStore};
@@ -300,12 +300,9 @@ impl Worker {
         self.trust.own_sequence()
     }
 
-    /// Returns a test for the items whose values are in the [`Trust::withheld_slots`]. Call this before
-    /// an item is read, and the test afterwards.
-    #[inline]
-    pub(crate) fn withheld_values(&self) -> impl Fn(KeyHash, &StoredItem<'_>) -> bool {
-        let is_withheld = self.trust.withheld_slots();
-        move |hash, item| is_withheld(self.store.replica().slot(hash)) && !item.is_tombstone()
+    /// Call it before the items are read that are to be passed on.
+    pub(crate) fn exporter(&self) -> Exporter<'_> {
+        self.trust.exporter()
     }
 
     /// Sends items that no write waits for. The outcomes are in the order of the batch's calls.

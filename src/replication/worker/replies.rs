@@ -326,14 +326,15 @@ impl<'a> ReplyBuilder<'a> {
         } else {
             MirrorTerms::default()
         };
-        let is_withheld = self.worker.withheld_values();
-        let hash = request.key.hash;
+        let exporter = self.worker.exporter();
+        let slot = self.worker.store().replica().slot(request.key.hash);
         let mut hit = None;
         let position = self.replies.len();
         let executed =
             self.executor.execute(self.role, request, Some(placed), None, |&response, item| {
                 // A bridge tells no holder when it drops an item.
-                let terms = if is_withheld(hash, item) { MirrorTerms::default() } else { terms };
+                let may_keep = exporter.export(slot, item).whole().is_some();
+                let terms = if may_keep { terms } else { MirrorTerms::default() };
                 let terms = MirrorTerms { version: item.meta().version.0, ..terms };
                 let has_changed = terms.version != mirror.version;
                 let reply = Reply::ForMirror(response, has_changed.then_some(()), terms);

@@ -291,7 +291,7 @@ fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::Refill(RecentReads { hashes: b"hash" }), r"\x06\x00\x00\x00\x19\x04hash"),
         (
-            Message::WitnessJournal(KeepJournal {
+            Message::WitnessJournal(WitnessJournal {
                 call: 7,
                 writer_started: 1,
                 witness_started: 2,

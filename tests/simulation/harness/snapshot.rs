@@ -1,11 +1,11 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::harness::world::World;
-use ringcached_cluster::epochs::EpochReport;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, Meta, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
+use ringcached_recovery::epochs::EpochReport;
 use ringcached_remotes::Remotes;
 use ringcached_ring::Ring;
 use ringcached_store::{FullWalk, Store};
@@ -51,12 +51,12 @@ impl World {
         store.flushes().prefix_floors_since(0, &mut |prefix, floor| {
             snapshot.prefix_floors.push((prefix.to_vec(), floor));
         });
-        let is_withheld = up.parts.trust.withheld_slots();
+        let exporter = up.parts.trust.exporter();
         let mut walk = FullWalk::default();
         while store.replica().list(&mut walk, now, |hash, key, found| {
-            if is_withheld(store.replica().slot(hash)) {
+            let Some(found) = exporter.export(store.replica().slot(hash), found).whole() else {
                 return;
-            }
+            };
             let meta = found.meta();
             let body = (!found.is_tombstone()).then(|| {
                 let mut value = Vec::new();
@@ -73,7 +73,8 @@ impl World {
             .collect();
         snapshot.namespaces = Some(store.namespaces().into());
         snapshot.ring = up.controller.save_ring();
-        snapshot.epochs = Some(ringcached_wire::encode_epochs(&up.controller.save_epochs()));
+        snapshot.epochs =
+            Some(ringcached_recovery::epochs::encode_epochs(&up.controller.save_epochs()));
         snapshot.outbox =
             up.parts.remotes.save(up.parts.cluster_clock.now()).as_ref().map(SavedOutbox::to_bytes);
         snapshot.removals = up.parts.removals.save();
@@ -91,7 +92,7 @@ impl Snapshot {
     }
 
     pub(crate) fn epochs(&self) -> Option<EpochReport> {
-        self.epochs.as_ref().map(|bytes| ringcached_wire::decode_epochs(bytes).unwrap())
+        self.epochs.as_ref().map(|bytes| ringcached_recovery::epochs::decode_epochs(bytes).unwrap())
     }
 
     pub(crate) fn restore_outbox(&self, remotes: &Remotes) {

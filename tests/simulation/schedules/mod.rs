@@ -14,7 +14,7 @@ mod one_shots;
 mod outages;
 mod player;
 mod schedule;
-#[path = "../../../src/cluster/epochs/tests/shrink.rs"]
+#[path = "../../../src/recovery/epochs/tests/shrink.rs"]
 mod shrink;
 
 use player::play;

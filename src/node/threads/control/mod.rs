@@ -34,7 +34,8 @@ use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
 use ringcached_protocol::item::Version;
-use ringcached_replication::{ClusterClock, JournalQueue, Readers};
+use ringcached_recovery::JournalQueue;
+use ringcached_replication::{ClusterClock, JournalWait, Readers};
 use ringcached_ring::{Node, Ring};
 use ringcached_sync::Locked;
 use ringcached_telemetry::{Delays, Heartbeats, IGNORED_GOSSIP, RefusalLog, Threads, now};
@@ -297,7 +298,7 @@ pub(crate) struct ControlLoop {
     saved: SavedControl,
     dismissals: Dismissals,
     peers: Arc<Peers>,
-    journal: Arc<JournalQueue>,
+    journal: Arc<JournalQueue<JournalWait>>,
     readers: Arc<Readers>,
     delays: Arc<Delays>,
     refusals: Arc<RefusalLog>,

@@ -1,7 +1,6 @@
 //! Takes the keys of writes that some node misses from the workers to the control thread, which has the
 //! journal. Nothing enters it while all nodes are present.
 
-use crate::copies::journal_wait::JournalWait;
 use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_ring::{KeyHash, NodeId};
@@ -12,12 +11,12 @@ use std::sync::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The writes that have yet to be journaled. It cannot grow for long, because workers stop executing
-/// when the control thread stalls.
-#[derive(Debug, Default)]
-pub struct JournalQueue {
+/// when the control thread stalls. `W` keeps some of them from being acknowledged.
+#[derive(Debug)]
+pub struct JournalQueue<W> {
     slots: SharedSlotSet,
     /// Keys choose a shard, so that workers rarely meet while a node is down.
-    shards: [CachePadded<Mutex<MissedWrites>>; SHARDS],
+    shards: [CachePadded<Mutex<MissedWrites<W>>>; SHARDS],
     /// Whether there is no control thread yet. It only changes under the locks of all shards.
     is_unattended: AtomicBool,
     unattended_bytes: AtomicUsize,
@@ -33,8 +32,8 @@ const SHARDS: usize = 16;
 const UNATTENDED_BYTES_MAX: usize = 2 << 20;
 
 /// Writes that some nodes lack.
-#[derive(Debug, Default)]
-pub struct MissedWrites {
+#[derive(Debug)]
+pub struct MissedWrites<W> {
     /// The keys that were written, possibly with repeats.
     pub keys: Vec<KeyHash>,
     /// The prefixes that were flushed. The empty one stands for all items.
@@ -42,12 +41,28 @@ pub struct MissedWrites {
     /// Nodes that may still count as present, although a copy hasn't reached them.
     pub missed_by: Vec<NodeId>,
     /// What keeps the writes from being acknowledged.
-    pub calls: Vec<JournalWait>,
+    pub waits: Vec<W>,
 }
 
-impl JournalQueue {
-    pub(crate) fn new(slots: u32) -> Self {
-        Self { slots: SharedSlotSet::new(slots), ..Self::default() }
+impl<W> Default for MissedWrites<W> {
+    fn default() -> Self {
+        let flushed_prefixes = BTreeSet::new();
+        Self { keys: Vec::new(), flushed_prefixes, missed_by: Vec::new(), waits: Vec::new() }
+    }
+}
+
+impl<W> JournalQueue<W> {
+    /// An empty queue for a ring with this many slots.
+    #[must_use]
+    pub fn new(slots: u32) -> Self {
+        Self {
+            slots: SharedSlotSet::new(slots),
+            shards: Default::default(),
+            is_unattended: AtomicBool::new(false),
+            unattended_bytes: AtomicUsize::new(0),
+            added: Notify::new(),
+            is_awaited: AtomicBool::new(false),
+        }
     }
 
     /// Journals the writes of a node that was started alone, for as long as there is room. If it has only
@@ -59,7 +74,7 @@ impl JournalQueue {
     }
 
     /// Returns whether any writes were left out for lack of room.
-    pub fn end_unattended(&self) -> bool {
+    pub(crate) fn end_unattended(&self) -> bool {
         let _shards = self.lock_all();
         self.is_unattended.swap(false, Ordering::Relaxed) && self.slots.is_empty()
     }
@@ -81,7 +96,7 @@ impl JournalQueue {
         }
     }
 
-    fn lock_all(&self) -> [MutexGuard<'_, MissedWrites>; SHARDS] {
+    fn lock_all(&self) -> [MutexGuard<'_, MissedWrites<W>>; SHARDS] {
         self.shards.each_ref().map(|shard| shard.locked())
     }
 
@@ -92,15 +107,15 @@ impl JournalQueue {
     }
 
     /// Queues the keys of some writes, with the node that has missed them if it is known. If a
-    /// `call` keeps their client waiting, the control thread is woken.
+    /// `wait` keeps their client waiting, the control thread is woken.
     #[cold]
-    pub fn add(&self, keys: &[KeyHash], missed_by: Option<NodeId>, call: Option<JournalWait>) {
-        let is_awaited = call.is_some();
+    pub fn add(&self, keys: &[KeyHash], missed_by: Option<NodeId>, wait: Option<W>) {
+        let is_awaited = wait.is_some();
         let mut writes =
             self.shards[keys.first().map_or(0, |key| key.0 as usize % SHARDS)].locked();
         writes.keys.extend(keys);
         writes.missed_by.extend(missed_by);
-        writes.calls.extend(call);
+        writes.waits.extend(wait);
         drop(writes);
         self.give_up_if_full(size_of_val(keys));
         if is_awaited {
@@ -110,7 +125,7 @@ impl JournalQueue {
     }
 
     /// Adds a flush in which this node takes part.
-    pub(crate) fn add_flush(&self, prefixes: &[&[u8]]) {
+    pub fn add_flush(&self, prefixes: &[&[u8]]) {
         if !self.slots.is_empty() {
             let mut writes = self.shards[0].locked();
             let new = prefixes
@@ -122,8 +137,8 @@ impl JournalQueue {
         }
     }
 
-    /// Takes everything that was queued. The caller has to end the calls among it.
-    pub fn take(&self) -> MissedWrites {
+    /// Takes everything that was queued. The caller has to end the waits among it.
+    pub fn take(&self) -> MissedWrites<W> {
         self.is_awaited.store(false, Ordering::SeqCst);
         let mut all = MissedWrites::default();
         // All are locked at once, so that no write is taken before one that was added earlier.
@@ -132,13 +147,13 @@ impl JournalQueue {
             all.keys.extend(writes.keys);
             all.flushed_prefixes.extend(writes.flushed_prefixes);
             all.missed_by.extend(writes.missed_by);
-            all.calls.extend(writes.calls);
+            all.waits.extend(writes.waits);
         }
         all
     }
 
     /// Whether a client may be waiting for one of the queued writes.
-    pub fn is_awaited(&self) -> bool {
+    pub(crate) fn is_awaited(&self) -> bool {
         self.is_awaited.load(Ordering::SeqCst)
     }
 
@@ -154,7 +169,7 @@ mod tests {
 
     #[test]
     fn writes_of_different_keys_share_no_lock_and_are_taken_together() {
-        let queue = JournalQueue::new(64);
+        let queue = JournalQueue::<()>::new(64);
         queue.add(&[KeyHash(1)], Some(NodeId(7)), None);
         queue.add(&[KeyHash(2)], None, None);
         assert!(queue.shards.iter().all(|shard| shard.locked().keys.len() <= 1));
@@ -169,7 +184,7 @@ mod tests {
     #[test]
     fn an_unattended_queue_admits_that_it_has_run_out_of_room() {
         for (writes, has_gap, kept) in [(250_000, false, 250_000), (300_000, true, 0)] {
-            let queue = JournalQueue::new(64);
+            let queue = JournalQueue::<()>::new(64);
             queue.begin_unattended(64);
             queue.add(&vec![KeyHash(1); writes], None, None);
             assert_eq!((queue.end_unattended(), queue.take().keys.len()), (has_gap, kept));

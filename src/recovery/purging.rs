@@ -1,17 +1,16 @@
 //! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
 //! and those that the epochs name. They are retired at once, and a purge frees their memory.
 
-use super::owned_slots::OwnedSlots;
-use crate::effects::{ControlEffect, EffectQueue};
-use crate::knowledge::Knowledge;
+use crate::command::{Commands, RecoveryCommand};
+use crate::epochs::{Cleanup, CleanupCause, Journal, SlotList};
+use crate::owned_slots::OwnedSlots;
+use crate::purge_walk::Purges;
+use crate::situation::{Situation, Stage};
+use crate::trust::Trust;
 use ringcached_cluster::ClusterView;
-use ringcached_cluster::epochs::{Cleanup, CleanupCause, Journal, SlotList};
 use ringcached_protocol::item::Version;
-use ringcached_protocol::memcache::ChangeNotice;
-use ringcached_replication::{ClusterClock, Mirrors, Repairs, SharedView, Trust};
 use ringcached_store::{DropReason, Store};
 use ringcached_sync::SlotSet;
-use ringcached_telemetry::{Clock, Watchers};
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -19,13 +18,8 @@ use std::sync::Arc;
 /// Decides which items of the store are retired or hidden.
 pub(crate) struct Purging {
     store: Arc<Store>,
-    view: SharedView,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
-    repairs: Arc<Repairs>,
+    purges: Arc<Purges>,
     trust: Arc<Trust>,
-    mirrors: Arc<Mirrors>,
-    watch: Arc<Watchers>,
     /// The slots whose writes this node gets. While it waits for a place on the ring, those that it had:
     /// it is absent from all epochs then, so it will hear of their writes later. It keeps them
     /// until it has passed their items on.
@@ -37,7 +31,9 @@ pub(crate) struct Purging {
     owned: OwnedSlots,
     may_have_leftovers: bool,
     hidden: BTreeMap<CleanupCause, (Version, SlotSet)>,
+    /// Whether hidden items have come back, which the other owners may lack.
     has_shown_items: bool,
+    has_begun_purge: bool,
     purge: Option<PurgeReason>,
     reported: [u64; DropReason::ALL.len()],
 }
@@ -49,24 +45,11 @@ enum PurgeReason {
 }
 
 impl Purging {
-    pub(crate) fn new(
-        store: &Arc<Store>,
-        view: &SharedView,
-        clock: &Arc<Clock>,
-        repairs: &Arc<Repairs>,
-        trust: &Arc<Trust>,
-        mirrors: &Arc<Mirrors>,
-        watch: &Arc<Watchers>,
-    ) -> Self {
+    pub(crate) fn new(store: &Arc<Store>, purges: &Arc<Purges>, trust: &Arc<Trust>) -> Self {
         Self {
             store: Arc::clone(store),
-            view: view.clone(),
-            clock: Arc::clone(clock),
-            cluster_clock: ClusterClock::new(clock, store),
-            repairs: Arc::clone(repairs),
+            purges: Arc::clone(purges),
             trust: Arc::clone(trust),
-            mirrors: Arc::clone(mirrors),
-            watch: Arc::clone(watch),
             kept: (0..store.replica().slots()).collect(),
             borrowed: SlotSet::default(),
             returned: SlotSet::default(),
@@ -74,6 +57,7 @@ impl Purging {
             may_have_leftovers: false,
             hidden: BTreeMap::new(),
             has_shown_items: false,
+            has_begun_purge: false,
             purge: None,
             reported: Default::default(),
         }
@@ -92,17 +76,18 @@ impl Purging {
         self.purge == Some(PurgeReason::Cleanup)
     }
 
-    /// Whether hidden items have come back since the last call. The other owners may lack them.
-    pub(crate) fn take_shown_items(&mut self) -> bool {
-        mem::take(&mut self.has_shown_items)
-    }
-
-    /// Call it before a view is published. A slot that this node gains starts empty.
-    pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
-        let me = known.me();
+    /// Call it before a view replaces the one `before`. A slot that this node gains starts empty.
+    pub(crate) fn prepare_for<W>(
+        &mut self,
+        view: &ClusterView,
+        before: &ClusterView,
+        known: &Situation<'_>,
+        out: &mut Commands<W>,
+    ) {
+        let me = known.me.node;
         let borrowed: SlotSet = view.fallback_slots(me).into_iter().collect();
-        let kept: SlotSet = if known.is_on_ring(me) || known.lifecycle().join().is_none() {
-            let mut kept = self.owned.of(vec![me], view, known.rings());
+        let kept: SlotSet = if known.is_on_ring(me) || known.stage != Stage::Joining {
+            let mut kept = self.owned.of(vec![me], view, known.rings);
             kept.insert_all(&borrowed);
             if view.is_returning(me) && !view.has_new_primaries() {
                 kept.insert_all(&self.kept.without(&self.borrowed));
@@ -112,30 +97,30 @@ impl Purging {
             self.kept.without(&self.borrowed)
         };
         let mut gained = kept.without(&self.kept);
-        if view.is_returning(me) && !self.view.load().is_returning(me) {
+        if view.is_returning(me) && !before.is_returning(me) {
             // From now on, it passes on whatever it has.
             gained = self.other_slots();
         }
-        if view.has_new_primaries() && self.view.load().has_new_primaries() {
+        if view.has_new_primaries() && before.has_new_primaries() {
             // The owners may have finished the ring change, and stopped sending their writes here.
             gained.insert_all(&borrowed.without(&self.borrowed));
         }
         self.retire_given_up(&gained);
         self.may_have_leftovers |= !self.kept.without(&kept).is_empty();
-        if !view.has_new_primaries() && !self.view.load().has_new_primaries() {
+        if !view.has_new_primaries() && !before.has_new_primaries() {
             self.returned.insert_all(&self.borrowed);
         }
         self.returned = self.returned.without(&kept);
         let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
-        if adopts_slots || !known.has_own_items() {
-            self.repairs.set_incomplete_below(Version::start_of(self.cluster_clock.now()));
+        if adopts_slots || !known.me.has_own_items() {
+            out.push(RecoveryCommand::MarkIncomplete);
         }
         self.kept = kept;
         self.borrowed = borrowed;
     }
 
-    pub(crate) fn advance(&mut self, out: &mut EffectQueue) {
-        if self.purge.is_some() && self.repairs.purges.are_finished() {
+    pub(crate) fn advance<W>(&mut self, out: &mut Commands<W>) {
+        if self.purge.is_some() && self.purges.are_finished() {
             self.purge = None;
             self.store.retirement().end_retirement();
             // A worker may have stored a copy by the old view just after its slot was retired.
@@ -148,26 +133,33 @@ impl Purging {
         }
     }
 
+    /// Asks for what has to follow the changes so far.
+    pub(crate) fn finish<W>(&mut self, known: &Situation<'_>, out: &mut Commands<W>) {
+        if mem::take(&mut self.has_begun_purge) {
+            out.push(RecoveryCommand::Purge);
+        }
+        if mem::take(&mut self.has_shown_items) {
+            out.extend(known.membership.live_others().into_iter().map(RecoveryCommand::Resync));
+        }
+    }
+
     /// The slots that this node does not keep.
     fn other_slots(&self) -> SlotSet {
         (0..self.store.replica().slots()).filter(|&slot| !self.kept.contains(slot)).collect()
     }
 
-    fn report_drops(&mut self, out: &mut EffectQueue) {
+    fn report_drops<W>(&mut self, out: &mut Commands<W>) {
         for (reason, reported) in DropReason::ALL.into_iter().zip(&mut self.reported) {
             let total = self.store.retirement().dropped(reason);
             let items = total - mem::replace(reported, total);
             if items > 0 {
-                if reason.may_lose_data() {
-                    self.repairs.drops.add(items, reason.explanation(), self.clock.now());
-                }
-                out.push(ControlEffect::LogDropped(items, reason));
+                out.push(RecoveryCommand::ReportDropped(items, reason));
             }
         }
     }
 
     /// Returns whether any item may have been dropped.
-    pub(crate) fn apply(&mut self, cleanups: &[Cleanup], known: &Knowledge) -> bool {
+    pub(crate) fn apply(&mut self, cleanups: &[Cleanup], known: &Situation<'_>) -> bool {
         let fence = self.store.versions().present_fence();
         let was_hiding = !self.hidden.is_empty();
         let mut changed = Journal::default();
@@ -215,8 +207,6 @@ impl Purging {
         if was_hiding || !self.hidden.is_empty() {
             self.publish_hidden();
         }
-        self.mirrors.invalidate_all();
-        self.watch.announce(ChangeNotice::All, self.clock.now());
         has_dropped
     }
 
@@ -226,11 +216,11 @@ impl Purging {
         cause: CleanupCause,
         mut slots: SlotSet,
         fence: Version,
-        known: &Knowledge,
+        known: &Situation<'_>,
     ) -> bool {
         // Other nodes have all items of a new store, and hiding would keep out the rest of them.
         let has_dropped =
-            !known.has_own_items() && self.drop_slots(&mem::take(&mut slots), fence, known);
+            !known.me.has_own_items() && self.drop_slots(&mem::take(&mut slots), fence, known);
         self.hidden.insert(cause, (fence, slots));
         has_dropped
     }
@@ -241,7 +231,7 @@ impl Purging {
         cause: CleanupCause,
         slots: &SlotSet,
         fence: Version,
-        known: &Knowledge,
+        known: &Situation<'_>,
     ) -> bool {
         let Some((up_to, hidden)) = self.hidden.remove(&cause) else {
             return self.drop_slots(slots, fence, known);
@@ -260,7 +250,7 @@ impl Purging {
             }
         }
         let count = by_slot.iter().filter(|&&up_to| up_to > Version::ZERO).count();
-        self.repairs.purges.set_hidden_slots(count as u64);
+        self.purges.set_hidden_slots(count as u64);
         self.store.retirement().set_hidden(by_slot);
     }
 
@@ -278,9 +268,9 @@ impl Purging {
         self.store.replica().digest(slot as usize).is_some_and(|digest| digest != 0)
     }
 
-    fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Knowledge) -> bool {
+    fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Situation<'_>) -> bool {
         if !slots.is_empty() {
-            if known.has_own_items() {
+            if known.me.has_own_items() {
                 let borrowed = slots.iter().filter(|&slot| self.borrowed.contains(slot));
                 self.store.retirement().drop_slots(borrowed, up_to, DropReason::Fallback);
                 self.store.retirement().drop_slots(slots.iter(), up_to, DropReason::Unjournaled);
@@ -305,7 +295,7 @@ impl Purging {
 
     fn begin_purge(&mut self, reason: PurgeReason) {
         self.purge = self.purge.max(Some(reason));
-        self.repairs.purges.request();
-        self.repairs.transfers.wake();
+        self.purges.request();
+        self.has_begun_purge = true;
     }
 }

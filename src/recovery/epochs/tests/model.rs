@@ -453,7 +453,7 @@ impl Model {
             self.nodes[at].epochs.journal(&keys);
             if let Some(witness) = epoch.terms.witness
                 && self.flaw != Flaw::WritesDoNotWaitForTheWitness
-                && !self.nodes[witness.node.0 as usize].epochs.keep(epoch.id, witness, &keys)
+                && !self.nodes[witness.node.0 as usize].epochs.witness(epoch.id, witness, &keys)
             {
                 return;
             }

@@ -1,14 +1,15 @@
 //! Which nodes may still have values that this one knows to be overwritten. The control thread decides
 //! that by the epochs, and all threads act on it.
 
-use ringcached_cluster::epochs::{EpochId, Epochs, Origins};
+use crate::epochs::{EpochId, Epochs, Origins, ProcessId};
+use crate::export::Exporter;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_store::IN_FLIGHT_MS;
 use ringcached_sync::{Locked, Published};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Whose values this node takes.
@@ -20,7 +21,7 @@ pub struct Trust {
     /// Whether any live node lacks some epochs. Most checks end here.
     has_laggard: AtomicBool,
     turned_away: Published<BTreeSet<NodeId>>,
-    /// The Unix time in milliseconds until which this node [withholds its misses](Trust::withhold_misses).
+    /// The Unix time in milliseconds until which this node withholds its misses.
     withholds_misses_until: AtomicU64,
     /// Whether this node hears two others that have lost each other.
     is_bridge: AtomicBool,
@@ -51,7 +52,7 @@ const WITHHELD_MISSES_MS: u64 = 1000;
 impl Trust {
     /// The sequence of this node's last reports. Read it before the items that are sent with it.
     #[inline]
-    pub(crate) fn own_sequence(&self) -> u64 {
+    pub fn own_sequence(&self) -> u64 {
         self.own_sequence.load(Ordering::Acquire)
     }
 
@@ -75,12 +76,12 @@ impl Trust {
 
     /// Call it before this node drops or turns away values that their primary may still have. That
     /// happens as two nodes get back in touch, when reads are likely to be hedged.
-    pub fn withhold_misses(&self, now: Timestamp) {
+    pub(crate) fn withhold_misses(&self, now: Timestamp) {
         self.withholds_misses_until.fetch_max(now.unix_ms() + WITHHELD_MISSES_MS, Ordering::AcqRel);
     }
 
     /// Whether this node must not report a miss in place of the primary.
-    pub(crate) fn withholds_misses(&self, now: Timestamp) -> bool {
+    pub fn withholds_misses(&self, now: Timestamp) -> bool {
         now.unix_ms() < self.withholds_misses_until.load(Ordering::Acquire)
     }
 
@@ -93,19 +94,13 @@ impl Trust {
     /// Like [`Trust::admits`], but first records the origin of the value. If an epoch closes meanwhile,
     /// either its cleanup covers the slot, or the value is turned away.
     #[cold]
-    pub(crate) fn admits_rival(
-        &self,
-        node: NodeId,
-        sequence: u64,
-        slot: u32,
-        now: Timestamp,
-    ) -> bool {
+    pub fn admits_rival(&self, node: NodeId, sequence: u64, slot: u32, now: Timestamp) -> bool {
         self.origins[slot as usize % ORIGIN_SHARDS].locked().add(node, slot, now);
         self.admits(node, sequence, now)
     }
 
     /// All [`Origins::contested_slots`], in order and once each.
-    pub fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
+    pub(crate) fn contested_slots(&self, writer: NodeId, since: Timestamp) -> Vec<u32> {
         let since = start_of_writes_at(since);
         let mut slots = Vec::new();
         for shard in &self.origins {
@@ -116,29 +111,15 @@ impl Trust {
         slots
     }
 
-    /// Returns a test for the slots whose items must stay on this node, because it may yet have to drop
-    /// them. Call this before an item is read, and the test afterwards.
+    /// Call it before the items are read that are to be passed on.
     #[inline]
-    pub fn withheld_slots(&self) -> impl Fn(u32) -> bool {
-        let bridged = self.has_bridged.load(Ordering::Acquire).then(|| self.bridged.load());
-        move |slot| bridged.as_ref().is_some_and(|epochs| self.is_contested(slot, epochs))
-    }
-
-    #[cold]
-    fn is_contested(&self, slot: u32, epochs: &[BridgedEpoch]) -> bool {
-        let origins = &self.origins[slot as usize % ORIGIN_SHARDS];
-        epochs.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
-            journaled_slots.binary_search(&slot).is_ok()
-                && origins
-                    .locked()
-                    .contested_slots(slot..=slot, id.writer.node, start_of_writes_at(*since))
-                    .next()
-                    .is_some()
-        })
+    pub fn exporter(&self) -> Exporter<'_> {
+        let contested = || ContestedSlots { trust: self, epochs: Arc::clone(&self.bridged.load()) };
+        Exporter(self.has_bridged.load(Ordering::Acquire).then(contested))
     }
 
     /// Call it after the cleanups are applied.
-    pub fn set_bridged_epochs(&self, epochs: &Epochs) {
+    pub(crate) fn set_bridged_epochs(&self, epochs: &Epochs) {
         let ids = epochs.bridged_epochs().map(|(epoch, _)| epoch.id);
         if ids.eq(self.bridged.load().iter().map(|epoch| epoch.id)) {
             return;
@@ -158,28 +139,29 @@ impl Trust {
     }
 
     /// Has this node bridge an epoch of node 2, during which node 3 sends it a value in this slot.
-    #[cfg(test)]
-    pub(crate) fn contest(&self, slot: u32, now: Timestamp) {
-        let writer = ringcached_cluster::epochs::ProcessId { node: NodeId(2), started: 1 };
+    /// It is for tests.
+    #[doc(hidden)]
+    pub fn contest(&self, slot: u32, now: Timestamp) {
+        let writer = ProcessId { node: NodeId(2), started: 1 };
         let id = EpochId { writer, number: 1 };
         self.publish_bridged(vec![BridgedEpoch { id, since: now, journaled_slots: vec![slot] }]);
         self.admits_rival(NodeId(3), 0, slot, now);
     }
 
     /// Forgets the origins that no question about this time or a later one needs.
-    pub fn trim_origins(&self, since: Timestamp) {
+    pub(crate) fn trim_origins(&self, since: Timestamp) {
         for shard in &self.origins {
             shard.locked().forget_before(start_of_writes_at(since));
         }
     }
 
     /// Whether any of the nodes that are meant has yet to be asked for its values again.
-    pub fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn has_turned_away(&self, is_meant: impl Fn(NodeId) -> bool) -> bool {
         self.turned_away.load().iter().copied().any(is_meant)
     }
 
     /// Takes the nodes whose values were turned away, and would be stored now.
-    pub fn take_turned_away(&self) -> Vec<NodeId> {
+    pub(crate) fn take_turned_away(&self) -> Vec<NodeId> {
         let nodes = self.turned_away.load();
         let trusted: Vec<NodeId> =
             nodes.iter().copied().filter(|&node| self.is_caught_up(node)).collect();
@@ -190,7 +172,7 @@ impl Trust {
     }
 
     /// Call it before the cleanups are applied, so that no dropped value is stored again.
-    pub fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>, is_bridge: bool) {
+    pub(crate) fn set_peers(&self, from_sequence: BTreeMap<NodeId, Option<u64>>, is_bridge: bool) {
         // The flag covers both the old peers and the new ones while they change.
         self.is_bridge.fetch_or(is_bridge, Ordering::AcqRel);
         if **self.from_sequence.load() != from_sequence {
@@ -202,7 +184,7 @@ impl Trust {
     }
 
     /// Takes these nodes to lack some epochs, until the next [`Trust::set_peers`].
-    pub fn distrust(&self, nodes: &[NodeId]) {
+    pub(crate) fn distrust(&self, nodes: &[NodeId]) {
         if !nodes.is_empty() {
             self.from_sequence.update(|peers| peers.extend(nodes.iter().map(|&node| (node, None))));
             self.has_laggard.store(true, Ordering::Release);
@@ -210,8 +192,29 @@ impl Trust {
     }
 
     /// Call it after the cleanups are applied.
-    pub fn set_own_sequence(&self, sequence: u64) {
+    pub(crate) fn set_own_sequence(&self, sequence: u64) {
         self.own_sequence.store(sequence, Ordering::Release);
+    }
+}
+
+/// The slots whose items a bridge may yet have to drop.
+pub(crate) struct ContestedSlots<'a> {
+    trust: &'a Trust,
+    epochs: Arc<Vec<BridgedEpoch>>,
+}
+
+impl ContestedSlots<'_> {
+    #[cold]
+    pub(crate) fn contains(&self, slot: u32) -> bool {
+        let origins = &self.trust.origins[slot as usize % ORIGIN_SHARDS];
+        self.epochs.iter().any(|BridgedEpoch { id, since, journaled_slots }| {
+            journaled_slots.binary_search(&slot).is_ok()
+                && origins
+                    .locked()
+                    .contested_slots(slot..=slot, id.writer.node, start_of_writes_at(*since))
+                    .next()
+                    .is_some()
+        })
     }
 }
 

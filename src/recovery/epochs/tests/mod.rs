@@ -1,6 +1,6 @@
 //! A model checker that drives the real rules, one message at a time.
 //!
-//! `EPOCH_WALKS=100000 cargo test -p ringcached-cluster random_walks` runs more walks.
+//! `EPOCH_WALKS=100000 cargo test -p ringcached-recovery random_walks` runs more walks.
 
 mod costs;
 mod model;

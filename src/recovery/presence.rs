@@ -3,12 +3,11 @@
 //! The first is a promise that they get every write. The second only saves misses: a slot that isn't
 //! journaled counts as overwritten.
 
-use crate::knowledge::Knowledge;
-use crate::reconciler::owned_slots::OwnedSlots;
-use ringcached_cluster::epochs::{EpochTerms, Epochs, ProcessId, RETENTION};
+use crate::epochs::{EpochTerms, Epochs, ProcessId, RETENTION};
+use crate::owned_slots::OwnedSlots;
+use crate::situation::{Situation, WritesEnded};
 use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Barrier, WorkInFlight};
 use ringcached_ring::NodeId;
 use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
@@ -19,11 +18,10 @@ use std::time::Duration;
 const MINORITY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The present and the absent nodes.
-#[derive(Debug)]
 pub(crate) struct Presence {
     present: BTreeMap<NodeId, ProcessId>,
     /// Nodes that get all new writes, and are present once the earlier ones have ended.
-    arriving: BTreeMap<NodeId, Barrier>,
+    arriving: BTreeMap<NodeId, WritesEnded>,
     absent: BTreeMap<NodeId, Absence>,
     /// Until another node is present, or until this time, there may be a cluster that this one hasn't met.
     unmet_until: Option<Timestamp>,
@@ -73,13 +71,14 @@ impl Presence {
         &mut self,
         is_gone: impl Fn(NodeId) -> bool,
         view: &ClusterView,
-        known: &Knowledge,
+        known: &Situation<'_>,
         now: Timestamp,
     ) {
         self.arriving.retain(|&node, _| !is_gone(node));
         for node in self.present.keys().copied().filter(|&node| is_gone(node)).collect::<Vec<_>>() {
             let is_drained = !known.is_on_ring(node)
                 && known
+                    .membership
                     .members()
                     .current_info(node)
                     .is_some_and(|info| info.state == NodeState::Leaving);
@@ -99,8 +98,8 @@ impl Presence {
         &mut self,
         candidates: &[NodeId],
         epochs: &Epochs,
-        known: &Knowledge,
-        work: &WorkInFlight,
+        known: &Situation<'_>,
+        watch_writes: &dyn Fn() -> WritesEnded,
     ) -> bool {
         let before = self.present.len();
         for &node in candidates {
@@ -108,7 +107,7 @@ impl Presence {
             if epochs.terms_of(node).ring != known.ring_id() {
                 continue;
             }
-            if self.arriving.entry(node).or_insert_with(|| work.barrier(None)).is_over() {
+            if self.arriving.entry(node).or_insert_with(watch_writes)() {
                 self.arriving.remove(&node);
                 self.absent.remove(&node);
                 self.present.insert(node, process);
@@ -120,14 +119,19 @@ impl Presence {
 
     /// Adds the absent nodes that only the records tell of, and stops expecting those that have been away
     /// for too long. Returns whether that changes anything.
-    pub(crate) fn review(&mut self, epochs: &Epochs, known: &Knowledge, now: Timestamp) -> bool {
+    pub(crate) fn review(
+        &mut self,
+        epochs: &Epochs,
+        known: &Situation<'_>,
+        now: Timestamp,
+    ) -> bool {
         let mut has_changed = self.unmet_until.take_if(|until| now >= *until).is_some();
         let latest = epochs.latest_epochs();
         for (&node, epoch) in &latest {
             let has_slots =
                 !(epoch.terms.journaled.is_empty() && epoch.terms.unjournaled.is_empty());
             if has_slots
-                && node != known.me()
+                && node != known.me.node
                 && !self.is_present(node)
                 && !self.absent.contains_key(&node)
             {
@@ -157,14 +161,14 @@ impl Presence {
         &mut self,
         view: &ClusterView,
         epochs: &Epochs,
-        known: &Knowledge,
+        known: &Situation<'_>,
     ) -> SlotSet {
         let is_absent = |&node: &NodeId| {
             known.is_on_ring(node)
-                && (self.unmet_until.is_some() || node != known.me() && !self.is_present(node))
+                && (self.unmet_until.is_some() || node != known.me.node && !self.is_present(node))
         };
         let owners = view.nodes().iter().copied().filter(is_absent).collect();
-        let mut slots = self.owned_by_absent.of(owners, view, known.rings());
+        let mut slots = self.owned_by_absent.of(owners, view, known.rings);
         let latest = epochs.latest_epochs();
         for (node, absence) in &mut self.absent {
             if let Absence::Since(_, known_slots) = absence {

@@ -1,8 +1,8 @@
 //! Backpressure for a minority that has filled its log. If it went on writing, it would have to trim
 //! journals, and the majority would drop all its items at the heal.
 
-use crate::knowledge::Knowledge;
-use ringcached_cluster::epochs::RETENTION;
+use crate::epochs::RETENTION;
+use crate::situation::Situation;
 use ringcached_cluster::{Quorum, RingState};
 use ringcached_protocol::item::Timestamp;
 
@@ -30,12 +30,12 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    pub(crate) fn of(known: &Knowledge) -> Self {
-        let membership = known.membership();
+    pub(crate) fn of(known: &Situation<'_>) -> Self {
+        let membership = known.membership;
         let ended = membership.ended();
-        let owners = known.rings().map_or(&[][..], RingState::read_nodes);
+        let owners = known.rings.map_or(&[][..], RingState::read_nodes);
         let silent = owners.iter().map(|owner| owner.id).filter(|&node| {
-            known.members().find(node).is_some_and(|member| !member.is_live())
+            known.membership.members().find(node).is_some_and(|member| !member.is_live())
                 && !ended.contains(&node)
         });
         Self {

@@ -1,33 +1,17 @@
 //! The encoding of what nodes tell each other about epochs.
 
-use super::codec::{DecodeError, append, decode, list};
-use bincode::de::BorrowDecoder;
-use bincode::error::DecodeError as BincodeError;
-use bincode::{BorrowDecode, Encode};
-use ringcached_cluster::epochs::{
+use super::{
     Epoch, EpochId, EpochReport, EpochState, EpochTerms, JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX,
     Journal, NodeHistory, OWN_PROCESSES_MAX, PeerHistory, PeerTerms, ProcessId, SlotList, Timeline,
     WRITERS_MAX, WriterProgress,
 };
+use bincode::de::BorrowDecoder;
+use bincode::error::DecodeError as BincodeError;
+use bincode::{BorrowDecode, Encode};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NODES_MAX, NodeId};
+use ringcached_wire::{DecodeError, append, decode, list};
 use std::sync::Arc;
-
-/// Adds keys to the second copy of the sender's journal. The answer is an [`Ack`](crate::Ack), which
-/// refuses if the receiver has closed the epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct WitnessJournal<'a> {
-    /// The call number.
-    pub call: u32,
-    /// The generation with which the sender's process started.
-    pub writer_started: u64,
-    /// The generation with which the epoch's witness started.
-    pub witness_started: u64,
-    /// The number of the epoch.
-    pub number: u32,
-    /// The hashes of the keys, eight bytes each in little endian.
-    pub hashes: &'a [u8],
-}
 
 /// More records than fit into the largest log, which a warm file holds as one report.
 const EPOCHS_MAX: usize = 1 << 20;
@@ -85,7 +69,7 @@ impl<'de, C, T: BorrowDecode<'de, C>, const MAX: usize> BorrowDecode<'de, C> for
     }
 }
 
-/// Encodes a report, for a [`Message::Epochs`](crate::Message::Epochs) or a warm file.
+/// Encodes a report, for a [`Message::Epochs`](ringcached_wire::Message::Epochs) or a warm file.
 #[must_use]
 pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
     let PeerTerms { resyncs, ring, is_present, takes_values, wants_all } = report.terms;

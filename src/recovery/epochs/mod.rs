@@ -1,10 +1,11 @@
-//! What a node may keep when it has been away. `docs/epochs.md` states the rules, and the comments here
+//! What a node may keep when it has been away. `docs/recovery.md` states the rules, and the comments here
 //! refer to them by number.
 //!
 //! [`Epochs`] is one node's part. The caller tells it which nodes are live, carries its
 //! [reports](EpochReport) to them, and applies its [cleanups](Cleanup) to the store.
 
 mod contact;
+mod encoding;
 mod epoch;
 mod history;
 mod journal;
@@ -16,6 +17,7 @@ mod report;
 mod tests;
 
 pub use contact::PeerFacts;
+pub use encoding::{decode_epochs, encode_epochs};
 pub use epoch::{Epoch, EpochId, EpochState, EpochTerms, ProcessId, SlotList};
 pub use history::{NodeHistory, PeerHistory, Timeline};
 pub use journal::{JOURNAL_KEYS_MAX, JOURNAL_PREFIXES_MAX, Journal};

@@ -1,4 +1,4 @@
-//! The walk that frees the memory of retired items. The controller asks for it, and the transfer
+//! The walk that frees the memory of retired items. Recovery asks for it, and the transfer
 //! thread carries it out. They share no lock, because that thread runs at low priority.
 
 use ringcached_store::{FullWalk, Store};
@@ -36,17 +36,17 @@ impl Purges {
     }
 
     /// Publishes the number of [hidden slots](Self::hidden_slots).
-    pub fn set_hidden_slots(&self, slots: u64) {
+    pub(crate) fn set_hidden_slots(&self, slots: u64) {
         self.hidden_slots.store(slots, Ordering::Relaxed);
     }
 
     /// Asks for a walk over all items that are retired by now.
-    pub fn request(&self) {
+    pub(crate) fn request(&self) {
         self.requested.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Whether a whole walk has followed the last request.
-    pub fn are_finished(&self) -> bool {
+    pub(crate) fn are_finished(&self) -> bool {
         self.finished.load(Ordering::Acquire) == self.requested.load(Ordering::Acquire)
     }
 
@@ -58,7 +58,7 @@ impl Purges {
 
 /// The transfer thread's position in the purge.
 #[derive(Debug, Default)]
-pub(crate) struct PurgeWalk {
+pub struct PurgeWalk {
     request: u64,
     walk: FullWalk,
 }
@@ -66,7 +66,7 @@ pub(crate) struct PurgeWalk {
 impl PurgeWalk {
     /// Continues the walk, or starts it again after a new request. Returns whether there is more to
     /// do.
-    pub(crate) fn step(&mut self, purges: &Purges, store: &Store) -> bool {
+    pub fn step(&mut self, purges: &Purges, store: &Store) -> bool {
         if purges.are_finished() {
             return false;
         }

@@ -318,7 +318,7 @@ impl Epochs {
     }
 
     /// Adds keys to another node's journal, as its witness. Returns false if that takes a new epoch.
-    pub fn keep(&mut self, id: EpochId, witness: ProcessId, keys: &[KeyHash]) -> bool {
+    pub fn witness(&mut self, id: EpochId, witness: ProcessId, keys: &[KeyHash]) -> bool {
         let is_open = self.log.position(id.writer) < end_of(id.number);
         witness == self.me
             && is_open

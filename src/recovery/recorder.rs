@@ -1,30 +1,23 @@
 //! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
-//! carries their reports and cleanups to where they belong. `docs/epochs.md` has the rules.
+//! carries their reports and cleanups to where they belong.
 
-mod journaling;
-mod minority;
-mod presence;
-
-use crate::effects::EffectQueue;
-use crate::knowledge::Knowledge;
-use crate::knowledge::lifecycle::Lifecycle;
-use crate::reconciler::purging::Purging;
-use crate::transmit::ControlNotice;
-use journaling::Journaling;
-use minority::{Census, MinorityBudget};
-use presence::Presence;
-use ringcached_calls::Peers;
-use ringcached_cluster::epochs::{
-    EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
+use crate::command::{Commands, RecoveryCommand};
+use crate::epochs::{
+    EpochId, EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
 };
-use ringcached_cluster::{ClusterView, Fitness, Member, NodeInfo};
+use crate::journal_queue::{JournalQueue, MissedWrites};
+use crate::journaling::Journaling;
+use crate::minority::{Census, MinorityBudget};
+use crate::presence::Presence;
+use crate::purge_walk::Purges;
+use crate::purging::Purging;
+use crate::situation::{Situation, Stage, WritesEnded};
+use crate::trust::Trust;
+use ringcached_cluster::{ClusterView, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
-use ringcached_replication::{
-    Authority, ClusterClock, JournalQueue, MissedWrites, Repairs, SharedView, Trust, WorkInFlight,
-};
-use ringcached_ring::NodeId;
+use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
-use ringcached_sync::SlotSet;
+use ringcached_sync::{Published, SlotSet};
 use ringcached_telemetry::Clock;
 use std::fmt;
 use std::mem;
@@ -43,12 +36,13 @@ const REVIEW_MS: u64 = 1000;
 /// The pause between two epochs that are opened only because the witness has failed.
 const RETRY_MS: u64 = 100;
 
-/// Records in which slots this node writes, and without whom.
-pub(crate) struct EpochRecorder {
-    handles: RecorderHandles,
+/// Records in which slots this node writes and without whom, and drops what others have written without it.
+pub struct Recovery<W> {
+    handles: RecoveryHandles<W>,
     epochs: Epochs,
     presence: Presence,
-    journaling: Journaling,
+    journaling: Journaling<W>,
+    purging: Purging,
     minority: MinorityBudget,
     /// The journaled and the other slots of the last terms, with their encodings.
     slot_lists: [(SlotSet, SlotList); 2],
@@ -67,24 +61,24 @@ pub(crate) struct EpochRecorder {
     stall_max: Duration,
 }
 
-/// What the recorder reads and changes outside the controller.
-pub(crate) struct RecorderHandles {
-    pub(crate) store: Arc<Store>,
-    pub(crate) view: SharedView,
-    pub(crate) clock: Arc<Clock>,
-    pub(crate) cluster_clock: ClusterClock,
-    pub(crate) authority: Arc<Authority>,
-    pub(crate) peers: Arc<Peers>,
-    pub(crate) work: WorkInFlight,
-    pub(crate) journal: Arc<JournalQueue>,
-    pub(crate) trust: Arc<Trust>,
-    pub(crate) repairs: Arc<Repairs>,
-    pub(crate) min_nodes_for_writes: usize,
+/// What recovery shares with the other threads.
+#[expect(missing_docs, reason = "the type of each part says what it is")]
+pub struct RecoveryHandles<W> {
+    pub store: Arc<Store>,
+    pub view: Published<ClusterView>,
+    pub clock: Arc<Clock>,
+    pub journal: Arc<JournalQueue<W>>,
+    pub trust: Arc<Trust>,
+    pub purges: Arc<Purges>,
+    /// Begins to watch the writes that are in flight.
+    pub watch_writes: Box<dyn Fn() -> WritesEnded>,
 }
 
-impl EpochRecorder {
-    pub(crate) fn new(
-        handles: RecorderHandles,
+impl<W> Recovery<W> {
+    /// Begins with the epochs that were `saved` with the items of a warm file, if any.
+    #[must_use]
+    pub fn new(
+        handles: RecoveryHandles<W>,
         saved: Option<EpochReport>,
         info: &NodeInfo,
         detection_time: Duration,
@@ -95,17 +89,17 @@ impl EpochRecorder {
         if let Some(saved) = saved {
             epochs.restore(saved, now);
         }
-        handles.repairs.set_last_own_version(handles.store.versions().last_version());
         if handles.journal.end_unattended() {
             let unjournaled = SlotList::of_ascending(0..handles.store.replica().slots());
             epochs.open(EpochTerms { unjournaled, ..EpochTerms::default() }, now);
             epochs.write_off();
         }
         Self {
+            purging: Purging::new(&handles.store, &handles.purges, &handles.trust),
             handles,
             epochs,
             presence: Presence::new(now),
-            journaling: Journaling::default(),
+            journaling: Journaling::new(),
             minority: MinorityBudget::default(),
             slot_lists: Default::default(),
             has_changed: true,
@@ -119,58 +113,82 @@ impl EpochRecorder {
         }
     }
 
-    pub(crate) fn epochs(&self) -> &Epochs {
+    /// The epochs that this node knows of.
+    #[must_use]
+    pub fn epochs(&self) -> &Epochs {
         &self.epochs
     }
 
-    pub(crate) fn epochs_mut(&mut self) -> &mut Epochs {
-        &mut self.epochs
+    /// Handles a report from this generation of a node.
+    pub fn handle_report(
+        &mut self,
+        node: NodeId,
+        generation: u64,
+        report: EpochReport,
+    ) -> Vec<RecoveryCommand<W>> {
+        let wants_sync = self.epochs.handle_report(generation, report);
+        wants_sync.then_some(RecoveryCommand::Resync(node)).into_iter().collect()
+    }
+
+    /// Adds keys to another node's journal, as its witness. Returns false if that takes a new epoch.
+    pub fn witness(&mut self, epoch: EpochId, witness: ProcessId, keys: &[KeyHash]) -> bool {
+        self.epochs.witness(epoch, witness, keys)
+    }
+
+    /// Repeats the last report to a node, because it may have been lost with the previous link.
+    pub fn handle_linked(&mut self, node: NodeId) {
+        self.epochs.report_again(node);
+    }
+
+    /// Whether no items are left of the slots that this node has given up.
+    #[must_use]
+    pub fn is_purged(&self) -> bool {
+        self.purging.is_idle()
     }
 
     /// Whether this node may begin to execute for the slots that it keeps.
-    pub(crate) fn is_ready(&self) -> bool {
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
         self.epochs.is_informed()
             && self.epochs.is_active()
             && !self.has_changed
+            && !self.purging.is_dropping()
             && self.epochs.are_resyncs_heard()
             && !self.handles.trust.has_turned_away(|node| self.presence.is_present(node))
     }
 
     /// How many nodes have to serve for this one to take writes, as of the last advance.
-    pub(crate) fn write_quorum(&self) -> usize {
-        let for_journals = self.minority.write_quorum(
-            self.epochs.recorded_bytes(),
-            self.log_bytes(),
-            self.advanced_at,
-        );
-        for_journals.max(self.handles.min_nodes_for_writes)
+    #[must_use]
+    pub fn write_quorum(&self) -> usize {
+        self.minority.write_quorum(self.epochs.recorded_bytes(), self.log_bytes(), self.advanced_at)
     }
 
     /// Asks some nodes to sync this one again.
-    pub(crate) fn ask_for_resyncs(&mut self, is_asked: impl Fn(NodeId) -> bool) {
+    pub fn ask_for_resyncs(&mut self, is_asked: impl Fn(NodeId) -> bool) {
         self.resyncs += 1;
         self.epochs.ask_for_resyncs(is_asked);
     }
 
     /// How often this node has asked to be synced again.
-    pub(crate) fn resyncs(&self) -> u64 {
+    #[must_use]
+    pub fn resyncs(&self) -> u64 {
         self.resyncs
     }
 
     /// Whether all live nodes have the journals of all writes so far.
-    pub(crate) fn is_closed(&self) -> bool {
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
         self.epochs.own_epoch().is_none() && self.epochs.has_told_all()
     }
 
     /// Call it when this node stops executing. It may be about to follow another ring.
-    pub(crate) fn stop(&mut self) {
-        self.handles.repairs.set_last_own_version(self.handles.store.versions().last_version());
+    pub fn stop(&mut self) {
         self.has_stopped = true;
         self.has_changed = true;
     }
 
     /// Call it when a node has a new generation.
-    pub(crate) fn mark_absent(&mut self, node: NodeId, known: &Knowledge) {
+    pub fn mark_absent(&mut self, node: NodeId, known: &Situation<'_>) {
         self.presence.mark_absent(
             |other| other == node,
             &self.handles.view.load(),
@@ -182,73 +200,84 @@ impl EpochRecorder {
 
     /// Call it before a view is published, so that no write by that view escapes the journal, and no
     /// request goes to a node that has just returned with old values.
-    pub(crate) fn prepare_for(&mut self, view: &ClusterView, known: &Knowledge) {
-        let live = known.membership().live_infos();
+    pub fn prepare_for(
+        &mut self,
+        view: &ClusterView,
+        known: &Situation<'_>,
+    ) -> Vec<RecoveryCommand<W>> {
+        let mut out = Vec::new();
+        self.purging.prepare_for(view, &self.handles.view.load(), known, &mut out);
+        self.purging.finish(known, &mut out);
+        let live = known.membership.live_infos();
         let unjudged =
             live.filter(|info| self.epochs.generation_of(info.node) != Some(info.generation));
         self.handles.trust.distrust(&unjudged.map(|info| info.node).collect::<Vec<_>>());
-        let is_gone = |node| !gets_writes(node, view, known);
+        let is_gone = |node| !known.gets_writes(node, view);
         self.presence.mark_absent(
             is_gone,
             &self.handles.view.load(),
             known,
             self.handles.clock.now(),
         );
-        if known.lifecycle().executes() {
+        if known.executes() {
             let of_absent = self.presence.slots_of_absent(view, &self.epochs, known);
             self.handles.journal.slots().add_all(&of_absent);
         }
         self.has_changed = true;
+        out
     }
 
-    /// Whether [`EpochRecorder::advance`] should not wait for the next tick.
-    pub(crate) fn is_due(&self) -> bool {
+    /// Whether [`Recovery::advance`] should not wait for the next tick.
+    #[must_use]
+    pub fn is_due(&self) -> bool {
         self.has_changed
             || self.epochs.has_input()
             || !self.journaling.is_idle()
             || self.handles.journal.is_awaited()
     }
 
-    /// Call it at every tick, and whenever it is due.
-    pub(crate) fn advance(
-        &mut self,
-        known: &Knowledge,
-        purging: &mut Purging,
-        out: &mut EffectQueue,
-    ) {
+    /// Brings the epochs and the store in line with all inputs so far. Call it at every tick, and whenever
+    /// it is due.
+    pub fn advance(&mut self, known: &Situation<'_>) -> Vec<RecoveryCommand<W>> {
+        let mut commands = Vec::new();
+        let out = &mut commands;
+        self.purging.advance(out);
         let now = self.handles.clock.now();
         if now >= mem::replace(&mut self.advanced_at, now) + self.stall_max {
             self.epochs.enter_quarantine(now);
         }
-        let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
-        self.epochs.set_unheard(is_ending || has_withdrawn(known), now);
+        let is_unheard = known.stage == Stage::ShuttingDown || known.me.fitness.is_withdrawn();
+        self.epochs.set_unheard(is_unheard, now);
         let view = Arc::clone(&self.handles.view.load());
         self.update_contacts(known);
-        self.apply_cleanups(known, purging, now);
-        if self.update_own_epoch(&view, purging.kept_slots(), known, now, out) {
+        self.apply_cleanups(known, now, out);
+        if self.update_own_epoch(&view, known, now, out) {
             self.update_contacts(known);
-            self.apply_cleanups(known, purging, now);
+            self.apply_cleanups(known, now, out);
         }
-        self.journaling.release(&self.epochs, now);
+        self.journaling.release(&self.epochs, now, out);
 
-        let is_caught_up = known.lifecycle().executes() || self.epochs.is_informed();
-        let takes_values = is_caught_up && known.is_on_ring(known.me()) && !purging.is_dropping();
-        for (node, report) in
-            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now)
-        {
-            out.tell(vec![node], ControlNotice::Epochs(ringcached_wire::encode_epochs(&report)));
-        }
+        let is_caught_up = known.executes() || self.epochs.is_informed();
+        let takes_values =
+            is_caught_up && known.is_on_ring(known.me.node) && !self.purging.is_dropping();
+        let reports =
+            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now);
+        out.extend(
+            reports.into_iter().map(|(node, report)| RecoveryCommand::Report(node, report.into())),
+        );
         self.handles.trust.set_own_sequence(self.epochs.sequence());
+        self.purging.finish(known, out);
+        commands
     }
 
-    fn update_contacts(&mut self, known: &Knowledge) {
-        let membership = known.membership();
+    fn update_contacts(&mut self, known: &Situation<'_>) {
+        let membership = known.membership;
         let facts = |(node, &Member { generation, .. })| {
             let executes = membership.can_execute(node);
             let is_in_reach =
-                known.is_linked(node) || executes && !self.handles.peers.is_unreachable(node);
+                known.peers.is_linked(node) || executes && !known.peers.is_unreachable(node);
             let is_awaited =
-                is_in_reach && !has_withdrawn(known) && !membership.has_shut_down(node);
+                is_in_reach && !known.me.fitness.is_withdrawn() && !membership.has_shut_down(node);
             (
                 node,
                 PeerFacts {
@@ -267,7 +296,7 @@ impl EpochRecorder {
         self.epochs.set_contacts(&contacts.map(facts).collect::<Vec<_>>());
     }
 
-    fn apply_cleanups(&mut self, known: &Knowledge, purging: &mut Purging, now: Timestamp) {
+    fn apply_cleanups(&mut self, known: &Situation<'_>, now: Timestamp, out: &mut Commands<W>) {
         let trust = &self.handles.trust;
         let cleanups = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
@@ -275,15 +304,12 @@ impl EpochRecorder {
         let mut has_dropped = false;
         if !cleanups.is_empty() {
             trust.withhold_misses(now);
-            has_dropped = purging.apply(&cleanups, known);
+            has_dropped = self.purging.apply(&cleanups, known);
+            out.push(RecoveryCommand::InvalidateCaches);
             // An absent node may have gained slots.
             self.has_changed = true;
         }
         trust.set_bridged_epochs(&self.epochs);
-        if !trust.is_bridge() {
-            self.handles.repairs.stale.release_withheld();
-        }
-
         if has_dropped || !turned_away.is_empty() {
             self.ask_for_resyncs(|node| has_dropped || turned_away.contains(&node));
         }
@@ -293,38 +319,37 @@ impl EpochRecorder {
     fn update_own_epoch(
         &mut self,
         view: &ClusterView,
-        kept: &SlotSet,
-        known: &Knowledge,
+        known: &Situation<'_>,
         now: Timestamp,
-        out: &mut EffectQueue,
+        out: &mut Commands<W>,
     ) -> bool {
-        let mut newcomers = known.membership().live_others();
+        let mut newcomers = known.membership.live_others();
         newcomers.retain(|&node| {
             !self.presence.is_present(node)
-                && known.is_linked(node)
-                && gets_writes(node, view, known)
+                && known.peers.is_linked(node)
+                && known.gets_writes(node, view)
         });
         // In this order: the writes that the admitted nodes have missed are in the queue by now.
         self.has_changed |=
-            self.presence.admit(&newcomers, &self.epochs, known, &self.handles.work);
-        let MissedWrites { keys, flushed_prefixes, missed_by, calls } = self.handles.journal.take();
+            self.presence.admit(&newcomers, &self.epochs, known, &self.handles.watch_writes);
+        let MissedWrites { keys, flushed_prefixes, missed_by, waits } = self.handles.journal.take();
         self.journaling.add_flushes(flushed_prefixes);
-        self.journaling.add(&keys, calls, now);
+        self.journaling.add(&keys, waits, now);
         self.journaling.enter(&mut self.epochs, now, out);
         let has_stopped = mem::take(&mut self.has_stopped);
         let is_gone = |node| {
             has_stopped
                 || missed_by.contains(&node)
-                || self.handles.peers.is_unreachable(node) && !known.is_linked(node)
+                || known.peers.is_unreachable(node) && !known.peers.is_linked(node)
         };
         if has_stopped || self.presence.is_any_present(is_gone) {
             self.presence.mark_absent(is_gone, view, known, now);
             self.has_changed = true;
         }
-        let is_read_only = self.handles.authority.lacks_write_quorum()
-            && known.lifecycle().executes()
+        let is_read_only = known.lacks_write_quorum
+            && known.executes()
             && self.journaling.is_idle()
-            && known.membership().live_infos().all(|info| self.presence.is_present(info.node));
+            && known.membership.live_infos().all(|info| self.presence.is_present(info.node));
         self.has_changed |= mem::replace(&mut self.is_read_only, is_read_only) != is_read_only;
         self.review(known, now);
 
@@ -333,13 +358,13 @@ impl EpochRecorder {
             self.epochs.is_informed()
                 && newcomers.iter().all(|&node| self.presence.is_present(node))
         };
-        let is_joining = known.lifecycle().join().is_some() && known.is_on_ring(known.me());
-        let is_needed = known.lifecycle().executes()
+        let is_joining = known.stage == Stage::Joining && known.is_on_ring(known.me.node);
+        let is_needed = known.executes()
             || !self.journaling.is_idle()
             || is_joining && !has_stopped && (own.is_some() || may_open());
         let has_failed = self.journaling.needs_new_epoch()
             && now >= self.opened_at.after_ms(RETRY_MS)
-            && self.epochs.next_witness().is_none_or(|witness| known.is_linked(witness.node));
+            && self.epochs.next_witness().is_none_or(|witness| known.peers.is_linked(witness.node));
         let has_other_witness = own.is_some_and(|own| {
             !own.terms.journaled.is_empty() && own.terms.witness != self.epochs.next_witness()
         });
@@ -350,16 +375,17 @@ impl EpochRecorder {
         {
             return false;
         }
-        let terms = is_needed.then(|| self.terms(view, kept, known));
+        let terms = is_needed.then(|| self.terms(view, known));
         if has_failed || terms.as_ref() != self.epochs.own_epoch().map(|own| &own.terms) {
             self.replace_epoch(terms, now, out);
         }
         true
     }
 
-    fn terms(&mut self, view: &ClusterView, kept: &SlotSet, known: &Knowledge) -> EpochTerms {
+    fn terms(&mut self, view: &ClusterView, known: &Situation<'_>) -> EpochTerms {
         let of_absent = self.presence.slots_of_absent(view, &self.epochs, known);
         self.handles.journal.slots().replace(&of_absent);
+        let kept = self.purging.kept_slots();
         let unjournaled = kept.without(&of_absent);
         let journaled =
             if self.is_read_only { SlotSet::default() } else { kept.without(&unjournaled) };
@@ -376,12 +402,12 @@ impl EpochRecorder {
         EpochTerms { present: self.presence.present(), witness, journaled, unjournaled }
     }
 
-    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut EffectQueue) {
+    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut Commands<W>) {
         if self.handles.store.versions().last_version() == Version::ZERO {
             self.epochs.close_unused();
         }
         let Some(terms) = terms else { return self.epochs.close() };
-        self.epochs.open(terms, self.handles.cluster_clock.now());
+        self.epochs.open(terms, self.handles.store.versions().version_time(now));
         self.opened_at = now;
         self.journaling.start_over();
         self.journaling.enter(&mut self.epochs, now, out);
@@ -391,7 +417,7 @@ impl EpochRecorder {
         (self.handles.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
     }
 
-    fn review(&mut self, known: &Knowledge, now: Timestamp) {
+    fn review(&mut self, known: &Situation<'_>, now: Timestamp) {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
             self.handles.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
@@ -404,21 +430,13 @@ impl EpochRecorder {
     }
 }
 
-impl fmt::Debug for EpochRecorder {
+impl<W> fmt::Debug for Recovery<W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EpochRecorder")
+        f.debug_struct("Recovery")
             .field("is_informed", &self.epochs.is_informed())
             .field("is_active", &self.epochs.is_active())
             .field("present", &self.presence.present())
             .field("trust", &self.epochs.trust().collect::<Vec<_>>())
             .finish_non_exhaustive()
     }
-}
-
-fn has_withdrawn(known: &Knowledge) -> bool {
-    matches!(known.info().fitness, Fitness::Withdrawn(_))
-}
-
-fn gets_writes(node: NodeId, view: &ClusterView, known: &Knowledge) -> bool {
-    known.is_on_ring(node) && view.roster().is_available(node)
 }

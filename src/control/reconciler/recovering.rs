@@ -1,0 +1,87 @@
+//! Gives recovery its inputs, and carries out its commands.
+
+use super::Reconciler;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::transmit::{ControlCall, ControlNotice, Transmit};
+use ringcached_protocol::item::Version;
+use ringcached_recovery::epochs::{EpochReport, encode_epochs};
+use ringcached_recovery::{Recovery, RecoveryCommand, Situation};
+use ringcached_replication::JournalWait;
+use ringcached_wire::NodeGeneration;
+
+type Command = RecoveryCommand<JournalWait>;
+
+impl Reconciler {
+    /// Brings the epochs and the store in line with all inputs so far.
+    pub(crate) fn advance_epochs(&mut self, out: &mut EffectQueue) {
+        self.recover(out, Recovery::advance);
+        if !self.trust.is_bridge() {
+            self.repairs.stale.release_withheld();
+        }
+        let quorum = self.write_quorum();
+        if quorum != self.view.write_quorum() {
+            self.view.update_write_quorum(quorum, &self.known, out);
+        }
+    }
+
+    pub(crate) fn handle_epoch_report(
+        &mut self,
+        from: NodeGeneration,
+        report: EpochReport,
+        out: &mut EffectQueue,
+    ) {
+        self.recover(out, |recovery, _| recovery.handle_report(from.node, from.generation, report));
+    }
+
+    /// How many nodes have to serve for this one to take writes.
+    pub(super) fn write_quorum(&self) -> usize {
+        self.recovery.write_quorum().max(self.min_nodes_for_writes)
+    }
+
+    /// Ends this node's epoch, because it stops executing or is about to follow another ring.
+    pub(super) fn stop_writing(&mut self) {
+        self.repairs.set_last_own_version(self.store.versions().last_version());
+        self.recovery.stop();
+    }
+
+    /// Lets recovery take a step in the present situation, and does what it asks for.
+    pub(super) fn recover(
+        &mut self,
+        out: &mut EffectQueue,
+        step: impl FnOnce(&mut Recovery<JournalWait>, &Situation<'_>) -> Vec<Command>,
+    ) {
+        let situation = self.known.situation(self.authority.lacks_write_quorum());
+        for command in step(&mut self.recovery, &situation) {
+            self.obey(command, out);
+        }
+    }
+
+    fn obey(&mut self, command: Command, out: &mut EffectQueue) {
+        let now = self.clock.now();
+        match command {
+            Command::Report(node, report) => {
+                out.tell(vec![node], ControlNotice::Epochs(encode_epochs(&report)));
+            }
+            Command::Witness { epoch, witness, keys, answer } => {
+                let hashes = keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
+                let call = ControlCall::WitnessJournal { epoch, witness, hashes };
+                out.send(Transmit::call_for(witness.node, call, now, answer));
+            }
+            Command::Acknowledge(writes) => writes.into_iter().for_each(JournalWait::finish),
+            Command::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
+            Command::Resync(node) => self.syncs.resync(node),
+            Command::InvalidateCaches => self.view.invalidate_caches(),
+            Command::MarkIncomplete => {
+                let version_time = self.store.versions().version_time(now);
+                self.repairs.set_incomplete_below(Version::start_of(version_time));
+            }
+            Command::Purge => self.repairs.transfers.wake(),
+            Command::ReportDropped(items, reason) => {
+                if reason.may_lose_data() {
+                    self.repairs.drops.add(items, reason.explanation(), now);
+                }
+                out.push(ControlEffect::LogDropped(items, reason));
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The only way for a value to leave a node, other than in a reply to a client (rule 5).
+//!
+//! A bridge may yet have to drop the values in its contested slots. Whoever got one from it would not
+//! do the same, so they stay here. Copies, mirrors and warm files are all made of [`ExportedItem`]s.
+
+use crate::trust::ContestedSlots;
+use ringcached_protocol::item::Meta;
+use ringcached_store::StoredItem;
+
+/// Decides which values may be passed on. Get it from [`Trust::exporter`](crate::Trust::exporter) before
+/// the items are read.
+pub struct Exporter<'a>(pub(crate) Option<ContestedSlots<'a>>);
+
+/// An item that has been checked for the way to another node, or into a file.
+#[derive(Clone, Copy)]
+pub struct ExportedItem<'a> {
+    item: &'a StoredItem<'a>,
+    is_withheld: bool,
+}
+
+impl Exporter<'_> {
+    /// For values that a client has just sent in full. They owe nothing to what the node had before.
+    #[inline]
+    #[must_use]
+    pub const fn of_new_values() -> Self {
+        Self(None)
+    }
+
+    /// Checks an item of this slot.
+    #[inline]
+    #[must_use]
+    pub fn export<'a>(&self, slot: u32, item: &'a StoredItem<'a>) -> ExportedItem<'a> {
+        ExportedItem { item, is_withheld: self.withholds(slot) && !item.is_tombstone() }
+    }
+
+    /// Whether the values of a slot have to stay here.
+    #[inline]
+    fn withholds(&self, slot: u32) -> bool {
+        self.0.as_ref().is_some_and(|contested| contested.contains(slot))
+    }
+}
+
+impl<'a> ExportedItem<'a> {
+    /// The item, unless its value has to stay on this node.
+    #[inline]
+    #[must_use]
+    pub fn whole(self) -> Option<&'a StoredItem<'a>> {
+        (!self.is_withheld).then_some(self.item)
+    }
+
+    /// Its metadata, with which a receiver can remove older copies in any case.
+    #[inline]
+    #[must_use]
+    pub fn meta(self) -> Meta {
+        self.item.meta()
+    }
+}

@@ -1,0 +1,31 @@
+//! Recovery decides what a node may keep when it has been away. `docs/recovery.md` has the rules.
+//!
+//! [`epochs`] states them as a machine without I/O. [`Recovery`] drives that on the control thread: it
+//! reads the node's [`Situation`], hides and drops items, and returns [commands](RecoveryCommand) for the
+//! rest. Workers hand it the writes that some node misses through the [`JournalQueue`], ask [`Trust`]
+//! whose values to take, and pass values on through an [`Exporter`].
+//!
+//! It must not know how a write is copied, or why the members and the ring change. It sends no message
+//! and starts no thread.
+
+mod command;
+pub mod epochs;
+mod export;
+mod journal_queue;
+mod journaling;
+mod minority;
+mod owned_slots;
+mod presence;
+mod purge_walk;
+mod purging;
+mod recorder;
+mod situation;
+mod trust;
+
+pub use command::RecoveryCommand;
+pub use export::{ExportedItem, Exporter};
+pub use journal_queue::{JournalQueue, MissedWrites};
+pub use purge_walk::{PurgeWalk, Purges};
+pub use recorder::{Recovery, RecoveryHandles};
+pub use situation::{Situation, Stage, WritesEnded};
+pub use trust::Trust;

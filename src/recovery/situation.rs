@@ -1,0 +1,61 @@
+//! What recovery needs to know of its node and of the cluster.
+
+use ringcached_calls::Peers;
+use ringcached_cluster::{ClusterView, Membership, NodeInfo, RingState};
+use ringcached_ring::NodeId;
+
+/// The facts at one moment.
+#[derive(Clone, Copy)]
+pub struct Situation<'a> {
+    /// This node.
+    pub me: &'a NodeInfo,
+    /// What it is doing.
+    pub stage: Stage,
+    /// The ring that it applies.
+    pub rings: Option<&'a RingState>,
+    /// The other nodes.
+    pub membership: &'a Membership,
+    /// The links to them.
+    pub peers: &'a Peers,
+    /// Whether it refuses writes, because too few nodes serve.
+    pub lacks_write_quorum: bool,
+}
+
+/// The part of a node's lifecycle that matters to recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It is new or has been away, and does not execute yet.
+    Joining,
+    /// It executes requests.
+    Executing,
+    /// It has stopped executing, and is about to join again.
+    SteppingDown,
+    /// Its process is about to end.
+    ShuttingDown,
+}
+
+/// Tells whether the writes have ended that were in flight when it was made.
+pub type WritesEnded = Box<dyn FnMut() -> bool>;
+
+impl Situation<'_> {
+    pub(crate) fn executes(&self) -> bool {
+        self.stage == Stage::Executing
+    }
+
+    /// Whether a node owns slots before or after the present ring change.
+    pub(crate) fn is_on_ring(&self, node: NodeId) -> bool {
+        self.rings.is_some_and(|rings| rings.has(node))
+    }
+
+    /// Whether this view sends a node the writes of its slots.
+    pub(crate) fn gets_writes(&self, node: NodeId, view: &ClusterView) -> bool {
+        self.is_on_ring(node) && view.roster().is_available(node)
+    }
+
+    /// Tells the ring that this node applies from other phases, and from those of other sides.
+    pub(crate) fn ring_id(&self) -> Option<u64> {
+        let rings = self.rings?;
+        let future = rings.new.fingerprint().rotate_left(1) ^ rings.revision;
+        Some(rings.read_ring().fingerprint() ^ future)
+    }
+}
