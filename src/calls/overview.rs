@@ -22,6 +22,8 @@ pub struct ClusterOverview {
     pub settings: Option<ClusterSettings>,
     /// Whether this node and the owners that are not down lack a majority.
     pub is_in_minority: bool,
+    /// While this node joins: the condition that it does not meet yet, as a phrase that follows "it waits".
+    pub wait_reason: Option<&'static str>,
     /// While this node joins: the names of the nodes that it waits for.
     pub waits_for: Vec<Box<str>>,
     /// While this node joins: one sentence for each configured seed that cannot be found.

@@ -169,7 +169,8 @@ impl Members {
     /// The name of a node, or its ID while nothing else is known of it.
     #[must_use]
     pub fn name(&self, node: NodeId) -> String {
-        self.current_info(node).map_or_else(|| node.to_string(), |info| info.name.to_string())
+        let info = self.find(node).and_then(|member| member.info.as_ref());
+        info.map_or_else(|| node.to_string(), |info| info.name.to_string())
     }
 
     /// All members, by id.

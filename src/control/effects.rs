@@ -1,7 +1,6 @@
 //! What the controller's decisions ask for: actions for its caller, and messages for other nodes.
 //! Both are plain values, and nothing in here carries them out.
 
-use crate::decisions::coordinator::PhaseWait;
 use crate::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
 use ringcached_cluster::{
     ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
@@ -15,6 +14,7 @@ use ringcached_wire::gossip::Identity;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An action that the controller's caller has to carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +63,17 @@ pub enum ControlEffect {
     /// Log by how many milliseconds this machine's clock is ahead of most others, or that it agrees
     /// again.
     LogClock(Option<i64>),
+}
+
+/// A phase of a ring change that waits too long.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PhaseWait {
+    /// The phase.
+    pub phase: RingPhase,
+    /// How long the phase has waited.
+    pub waited: Duration,
+    /// The names of the nodes that have not finished the phase.
+    pub names: Vec<Box<str>>,
 }
 
 /// The effects and the messages that have been decided on, each in the order of the decisions.

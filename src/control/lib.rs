@@ -1,13 +1,15 @@
 //! Control rebalances: it follows the members, changes the ring, and fails over.
 //!
 //! This crate owns the [`Controller`], a state machine that takes gossip, frames and ticks, and
-//! returns messages and effects. It alone publishes the view, grants leases, keeps the epochs and
+//! returns messages and effects. It alone publishes the view, grants leases, drives recovery and
 //! plans repairs. It also owns the node's [`NodeConfiguration`] and its hand-over ([`DrainHandle`]).
 //!
 //! It must not know clients or their protocols. It starts no thread and opens no socket, so the
 //! simulation can run a whole cluster from one seed. `ringcached-node` drives it.
 
+mod change;
 mod cluster_options;
+mod config;
 mod configuration;
 mod controller;
 mod decisions;
@@ -21,22 +23,24 @@ mod knowledge;
 mod messages;
 mod reconciler;
 mod roster;
+mod state;
 mod syncs;
 mod transmit;
 mod upkeep;
 mod wiring;
 
 pub use cluster_options::ClusterOptions;
+pub use config::ControllerConfig;
 pub use configuration::NodeConfiguration;
+pub use controller::Controller;
 pub use controller::pace::TickPace;
-pub use controller::{Controller, ControllerConfig};
-pub use decisions::coordinator::{PHASE_WAIT_LOG_MS, PhaseWait};
+pub use decisions::coordinator::PHASE_WAIT_LOG_MS;
 pub use decisions::ring_follower::HAND_OVER_MS;
 pub use decisions::stop_risk::{RiskAssessor, StopRisk};
 pub use departures::Departures;
 pub use discovery::DiscoveryScope;
 pub use draining::{DrainHandle, DrainOutcome, HandOverScope};
-pub use effects::ControlEffect;
+pub use effects::{ControlEffect, PhaseWait};
 pub use failover::held_back::FailoverCounters;
 pub use inspection::Inspection;
 pub use roster::ClientRoster;

@@ -1,7 +1,7 @@
 //! The messages of other nodes that are meant for the controller.
 
-use crate::decisions::ring_follower::RingFollower;
 use crate::knowledge::Knowledge;
+use crate::knowledge::lifecycle::SyncedBy;
 use ringcached_calls::acknowledge;
 use ringcached_cluster::{InfoVersion, NodeInfo, RingState, RingVersion};
 use ringcached_links::Link;
@@ -19,8 +19,6 @@ use std::sync::Arc;
 pub(crate) enum ControlMessage {
     /// A node info. The call is acknowledged when this node has applied it.
     Announce(u32, NodeInfo),
-    /// The sender has synced this node, as of the node info that this node had announced.
-    SyncDone(InfoVersion, SyncedBy),
     /// The sender has applied the ring change with this version.
     PhaseApplied(RingVersion),
     /// A ring change to apply. With a call number, the coordinator waits for it.
@@ -31,6 +29,15 @@ pub(crate) enum ControlMessage {
     RingsWanted,
     /// The last ring that the sender was on.
     FormerRing(Ring),
+    Update(PeerUpdate),
+}
+
+/// A message that needs no decision, and goes straight to the reconciler.
+pub(crate) enum PeerUpdate {
+    /// The sender has answered a call.
+    Reply,
+    /// The sender has synced this node, as of the node info that this node had announced.
+    SyncDone(InfoVersion, SyncedBy),
     /// The sender is live, and asks for a lease.
     LeaseRequest(LeaseRequest),
     /// The sender wants its read lease back, with this call.
@@ -41,24 +48,13 @@ pub(crate) enum ControlMessage {
     WitnessJournal { call: u32, epoch: EpochId, witness: ProcessId, keys: Vec<KeyHash> },
 }
 
-/// The state of a node that has synced another one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SyncedBy {
-    /// The ring by which the receiver owns its slots; zero if it knows of none.
-    pub(crate) ring: u64,
-    /// The sequence number of the sender's own node info.
-    pub(crate) own_sequence: u64,
-    /// The nodes that the sender considers alive.
-    pub(crate) live: Vec<NodeId>,
-}
-
 impl ControlMessage {
     /// Decodes a message about the cluster, and applies the flushes in it. Returns none if it has
     /// refused the message, because the sender is not live.
     pub(crate) fn accept(
         router: &Router,
         flushes: &Flushes,
-        follower: &RingFollower,
+        rings_heard: &[&Ring],
         known: &Knowledge,
         link: &Arc<Link>,
         message: &Message<'_>,
@@ -71,10 +67,10 @@ impl ControlMessage {
             Message::SyncDone(done) => {
                 flushes.apply_floor(Version(done.floor));
                 flushes.apply(done.prefix_flushes);
-                Some(decode_sync_done(&done)?)
+                Some(Self::Update(decode_sync_done(&done)?))
             }
             Message::ApplyPhase(phase) => {
-                let message = decode_phase(phase, follower, known)?;
+                let message = decode_phase(phase, rings_heard, known)?;
                 let is_live = router.is_live(link.node());
                 if !is_live && let Some(call) = phase.call {
                     acknowledge(link, call, false);
@@ -97,15 +93,17 @@ impl ControlMessage {
                 if !is_live {
                     acknowledge(link, request.call, false);
                 }
-                is_live.then_some(Self::LeaseRequest(request))
+                is_live.then_some(Self::Update(PeerUpdate::LeaseRequest(request)))
             }
-            Message::RevokeReadLease(ReadLease { call }) => Some(Self::RevokeReadLease(call)),
+            Message::RevokeReadLease(ReadLease { call }) => {
+                Some(Self::Update(PeerUpdate::RevokeReadLease(call)))
+            }
             Message::Epochs(bytes) => {
                 let is_own = |report: &EpochReport| {
                     report.processes.last().is_some_and(|process| process.node == link.node())
                 };
                 let report = ringcached_recovery::epochs::decode_epochs(bytes).ok().filter(is_own);
-                Some(Self::Epochs(report.ok_or(InvalidMessage)?.into()))
+                Some(Self::Update(PeerUpdate::Epochs(report.ok_or(InvalidMessage)?.into())))
             }
             Message::WitnessJournal(WitnessJournal {
                 call,
@@ -113,7 +111,7 @@ impl ControlMessage {
                 witness_started,
                 number,
                 hashes,
-            }) => Some(Self::WitnessJournal {
+            }) => Some(Self::Update(PeerUpdate::WitnessJournal {
                 call,
                 epoch: EpochId {
                     writer: ProcessId { node: link.node(), started: writer_started },
@@ -121,7 +119,7 @@ impl ControlMessage {
                 },
                 witness: ProcessId { node: router.me(), started: witness_started },
                 keys: decode_words(hashes, JOURNAL_KEYS_MAX)?.into_iter().map(KeyHash).collect(),
-            }),
+            })),
             _ => None,
         })
     }
@@ -130,10 +128,10 @@ impl ControlMessage {
 /// Decodes a phase of a ring change. Only a coordinator may name rings instead of sending them.
 fn decode_phase(
     ApplyPhase { call, rings }: ApplyPhase<'_>,
-    follower: &RingFollower,
+    rings_heard: &[&Ring],
     known: &Knowledge,
 ) -> Result<ControlMessage, InvalidMessage> {
-    match (ringcached_wire::decode_rings(rings, &follower.known_rings(known)), call) {
+    match (ringcached_wire::decode_rings(rings, rings_heard), call) {
         (Ok(rings), _) if rings.old.layout().has_slots_of(known.layout()) => {
             Ok(ControlMessage::ApplyPhase(call, rings))
         }
@@ -143,9 +141,9 @@ fn decode_phase(
 }
 
 /// Decodes the message of a node that has synced this one.
-fn decode_sync_done(message: &SyncDone<'_>) -> Result<ControlMessage, InvalidMessage> {
+fn decode_sync_done(message: &SyncDone<'_>) -> Result<PeerUpdate, InvalidMessage> {
     let &SyncDone { generation, sequence, ring, own_sequence, live, .. } = message;
     let live = decode_words(live, NODES_MAX)?.into_iter().map(NodeId).collect();
     let synced_by = SyncedBy { ring, own_sequence, live };
-    Ok(ControlMessage::SyncDone(InfoVersion { generation, sequence }, synced_by))
+    Ok(PeerUpdate::SyncDone(InfoVersion { generation, sequence }, synced_by))
 }

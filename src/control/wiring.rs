@@ -1,8 +1,8 @@
 //! Builds what the controller shares with other threads, and those of its parts that are made of
 //! several others.
 
+use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
-use crate::controller::ControllerConfig;
 use crate::decisions::stop_risk::RiskAssessor;
 use crate::decisions::symptoms::Symptoms;
 use crate::decisions::withdrawal::Withdrawal;

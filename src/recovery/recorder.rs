@@ -53,7 +53,7 @@ pub struct Recovery<W> {
     /// Whether this side refuses writes and has none left to journal. Its epochs then claim no slots of
     /// absent nodes, who would lose them if the journal were lost.
     is_read_only: bool,
-    resyncs: u64,
+    has_asked_for_resync: bool,
     opened_at: Timestamp,
     advanced_at: Timestamp,
     reviewed_at: Timestamp,
@@ -105,7 +105,7 @@ impl<W> Recovery<W> {
             has_changed: true,
             has_stopped: false,
             is_read_only: false,
-            resyncs: 0,
+            has_asked_for_resync: false,
             opened_at: now,
             advanced_at: now,
             reviewed_at: now,
@@ -146,13 +146,18 @@ impl<W> Recovery<W> {
         self.purging.is_idle()
     }
 
-    /// Whether this node may begin to execute for the slots that it keeps.
+    /// Whether this node has heard of all writes that it has missed, and has dropped their keys.
     #[must_use]
-    pub fn is_ready(&self) -> bool {
-        self.epochs.is_informed()
-            && self.epochs.is_active()
+    pub fn has_applied_journals(&self) -> bool {
+        self.epochs.is_informed() && !self.purging.is_dropping()
+    }
+
+    /// Whether all live nodes know in which slots this one may write, and which values it has to be
+    /// sent again.
+    #[must_use]
+    pub fn is_recorded(&self) -> bool {
+        self.epochs.is_active()
             && !self.has_changed
-            && !self.purging.is_dropping()
             && self.epochs.are_resyncs_heard()
             && !self.handles.trust.has_turned_away(|node| self.presence.is_present(node))
     }
@@ -165,14 +170,19 @@ impl<W> Recovery<W> {
 
     /// Asks some nodes to sync this one again.
     pub fn ask_for_resyncs(&mut self, is_asked: impl Fn(NodeId) -> bool) {
-        self.resyncs += 1;
+        self.has_asked_for_resync = true;
         self.epochs.ask_for_resyncs(is_asked);
     }
 
-    /// How often this node has asked to be synced again.
+    /// Whether this node has asked to be synced again since [`Recovery::forget_resyncs`].
     #[must_use]
-    pub fn resyncs(&self) -> u64 {
-        self.resyncs
+    pub fn has_asked_for_resync(&self) -> bool {
+        self.has_asked_for_resync
+    }
+
+    /// Call it when this node announces that it is about to serve.
+    pub fn forget_resyncs(&mut self) {
+        self.has_asked_for_resync = false;
     }
 
     /// Whether all live nodes have the journals of all writes so far.

@@ -33,6 +33,10 @@ pub struct NodeReport {
     pub silent_peers: Vec<String>,
     /// While the node joins: why it cannot, one sentence each.
     pub join_troubles: Vec<String>,
+    /// While the node joins: the condition that it does not meet yet, as a phrase that follows "it waits".
+    pub wait_reason: Option<String>,
+    /// The names of the nodes that this condition depends on.
+    pub waits_for: Vec<String>,
     /// Whether the node refuses writes, because it sees too few serving nodes.
     pub refuses_writes: bool,
     /// Whether transfers to other nodes are paused.

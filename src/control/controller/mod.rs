@@ -2,14 +2,13 @@
 //! out.
 //!
 //! The [`Controller`] passes each input to the part that it concerns, and fixes the order in which
-//! the parts act in a tick. They form three layers, and none uses a layer above its own:
+//! the parts act in a tick. There are three kinds:
 //!
 //! 1. The parts that decide when something changes, such as the [`Joiner`], the [`RingFollower`] and
-//!    the [`Coordinator`].
+//!    the [`Coordinator`]. They read the [state](crate::state), and return [changes](Change).
 //! 2. The [`Reconciler`], which makes each change, and brings the view, the syncs and the store in
 //!    line with it.
-//! 3. The [`Knowledge`](crate::knowledge::Knowledge) of this node, the members and the ring, which all
-//!    others only read.
+//! 3. The [`Knowledge`](crate::knowledge::Knowledge) of this node, the members and the ring.
 //!
 //! The parts put what they want done into an [`EffectQueue`]. After each input, the caller takes the
 //! messages for other nodes with [`Controller::poll_transmit`] and sends them. It takes everything
@@ -19,6 +18,8 @@ pub(crate) mod pace;
 #[cfg(test)]
 mod tests;
 
+use crate::change::Change;
+use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
 use crate::decisions::announces::PendingAnnounces;
 use crate::decisions::coordinator::Coordinator;
@@ -28,11 +29,10 @@ use crate::decisions::possible_exit::ExitProbes;
 use crate::decisions::reachability::UnlinkedPeers;
 use crate::decisions::ring_follower::RingFollower;
 use crate::decisions::withdrawal::Withdrawal;
-use crate::discovery::DiscoveryScope;
 use crate::draining::DrainHandle;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
-use crate::messages::ControlMessage;
+use crate::messages::{ControlMessage, PeerUpdate};
 use crate::reconciler::Reconciler;
 use crate::syncs::SyncInput;
 use crate::transmit::{ControlNotice, ControlReply, Transmit};
@@ -57,41 +57,13 @@ use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
     ReadSharing, ReplicationParts, Served, WorkInFlight, Worker,
 };
-use ringcached_ring::{Layout, NodeId, Ring, RingError};
+use ringcached_ring::{NodeId, Ring, RingError};
 use ringcached_telemetry::Clock;
 use ringcached_wire::{Message, NodeGeneration};
 use std::fmt;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// How a [`Controller`] takes part in its cluster.
-#[derive(Clone, Debug)]
-pub struct ControllerConfig {
-    /// The cluster's layout, equal on all nodes.
-    pub layout: Layout,
-    /// The ring of the warm file, which has the slots of that layout. The caller also puts its fingerprint
-    /// into [`NodeInfo::saved_ring`].
-    pub saved_ring: Option<Ring>,
-    /// How long a node may be down before its slots get new owners.
-    pub grace: Duration,
-    /// The nodes to join. This node bootstraps no cluster without them.
-    pub seeds: Seeds,
-    /// How long a node waits before it bootstraps a cluster, if it has met all its seeds and none
-    /// of them serves.
-    pub bootstrap_wait_all_met: Duration,
-    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
-    pub bootstrap_wait_most_met: Duration,
-    /// How often nodes that went down are contacted again.
-    pub rediscovery_period: Duration,
-    /// How long the failure detector usually takes to report a dead node as down.
-    pub detection_time: Duration,
-    /// Which nodes `config get cluster` lists.
-    pub discovery: DiscoveryScope,
-    /// The least number of serving nodes that this one must see to accept writes.
-    pub min_nodes_for_writes: usize,
-}
 
 /// The state machine of a clustered node. It belongs to one thread.
 pub struct Controller {
@@ -148,7 +120,6 @@ impl Controller {
             &parts.authority,
             &parts.work,
             &parts.peers,
-            &parts.repairs,
             &parts.clock,
             config.saved_ring.clone(),
         );
@@ -194,7 +165,7 @@ impl Controller {
             ),
             withdrawal: wiring::withdrawal(parts, control, &config),
             unlinked: UnlinkedPeers::new(config.detection_time),
-            joiner: Joiner::new(config, &parts.overviews, &parts.authority, started),
+            joiner: Joiner::new(config, &parts.authority, started),
             exits: ExitProbes::default(),
             announces: PendingAnnounces::default(),
             has_many_reads: false,
@@ -251,10 +222,10 @@ impl Controller {
     /// Whether this node serves and no ring change is under way.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let known = self.reconciler.known();
-        *known.lifecycle() == Lifecycle::Serving
-            && self.follower.is_idle(known)
-            && self.reconciler.is_purged()
+        let state = self.reconciler.state();
+        *state.known.lifecycle() == Lifecycle::Serving
+            && self.follower.is_idle(state.known)
+            && state.recovery.is_purged()
             && self.coordinator.is_idle()
     }
 
@@ -274,7 +245,7 @@ impl Controller {
 
     /// Whether work may come up that only a tick would notice, and that somebody would wait for.
     fn expects_work(&self) -> bool {
-        self.reconciler.recovery().is_due()
+        self.reconciler.state().recovery.is_due()
             || self.drain.is_requested()
             || self.worker.store().flushes().scheduled_flush().is_some()
             || !self.authority.leases().holds_for_all(self.clock.now())
@@ -283,11 +254,14 @@ impl Controller {
 
     /// Whether no work is pending that the next ticks would advance.
     fn is_idle(&self) -> bool {
+        let state = self.reconciler.state();
         self.is_settled()
             && self.announces.is_idle()
             && self.exits.is_idle()
             && !self.has_many_reads
-            && self.reconciler.is_idle()
+            && state.takeover.has_recovered(state.known.rings())
+            && !state.takeover.awaits_read_leases()
+            && state.syncs.is_idle()
             && !self.has_calls_to_tick()
     }
 
@@ -296,7 +270,7 @@ impl Controller {
     fn has_calls_to_tick(&self) -> bool {
         let calls = self.peers.all().into_iter().map(|peer| peer.calls_of_no_worker());
         calls.sum::<usize>()
-            > self.reconciler.takeover().routine_calls() + self.withdrawal.routine_calls()
+            > self.reconciler.state().takeover.routine_calls() + self.withdrawal.routine_calls()
     }
 
     /// Whether requests wait for the next ticks, as they do in a hand-over and after a kill.
@@ -379,7 +353,7 @@ impl Controller {
         }
         // Otherwise this node would serve again at once, by the ring of its own cluster.
         self.follower.distrust_ring();
-        self.reconciler.transition(LifecycleInput::Rejoin, &mut self.out)
+        self.transition(LifecycleInput::Rejoin)
     }
 
     /// Handles a new link to another node.
@@ -390,13 +364,10 @@ impl Controller {
         self.sleep.wake(self.clock.now());
         self.peers.linked(link);
         self.floors.start_over(link.node(), &mut self.out);
-        self.reconciler.recovery_mut().handle_linked(link.node());
-
         self.unlinked.check_soon();
         self.check_links()?;
         self.update_link(link.node())?;
-        // The previous link may have closed before the message that its sync is done arrived.
-        self.reconciler.ensure_sync_if_joining(link.node());
+        self.reconciler.handle_linked(link.node());
         Ok(())
     }
 
@@ -479,12 +450,17 @@ impl Controller {
             Ok(None) => return Ok(true),
             Ok(Some(message)) => message,
         };
-        if !matches!(message, ControlMessage::LeaseRequest(_)) {
+        let is_lease_request =
+            matches!(message, ControlMessage::Update(PeerUpdate::LeaseRequest(_)));
+        if !is_lease_request {
             self.sleep.wake(now);
         }
         match message {
-            ControlMessage::SyncDone(announced, by) => {
-                self.reconciler.record_sync(node, announced, by);
+            ControlMessage::Update(update) => {
+                self.reconciler.handle_update(link, update, now, &mut self.out);
+                if is_lease_request {
+                    self.clocks.tell_if_due(node, &mut self.out);
+                }
             }
             ControlMessage::ApplyPhase(Some(_), rings)
                 if self.reconciler.known().is_ring_of_minority(&rings) =>
@@ -492,7 +468,9 @@ impl Controller {
                 self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
             }
             ControlMessage::ApplyPhase(Some(call), rings) => {
-                self.follower.handle_phase(link, call, rings, &mut self.reconciler, &mut self.out);
+                let known = self.reconciler.known();
+                let change = self.follower.handle_phase(link, call, rings, known, &mut self.out);
+                self.apply(change)?;
             }
             // A ring without a call corrects a coordinator that is behind.
             ControlMessage::ApplyPhase(None, rings) => {
@@ -508,26 +486,6 @@ impl Controller {
                 self.coordinator.allocator_mut().handle_former_ring(node, ring);
             }
             ControlMessage::PhaseApplied(version) => self.coordinator.handle_applied(node, version),
-            ControlMessage::LeaseRequest(request) => {
-                let takeover = self.reconciler.takeover_mut();
-                let reply = takeover.grant_lease(node, request, now, &mut self.out);
-                self.out.reply(link, reply);
-                self.clocks.tell_if_due(node, &mut self.out);
-            }
-            ControlMessage::RevokeReadLease(call) => {
-                self.reconciler.takeover_mut().leases().give_up_reads(node);
-                self.out.reply(link, ControlReply::Accept(call));
-            }
-            ControlMessage::Epochs(report) => {
-                self.reconciler.handle_epoch_report(peer, *report, &mut self.out)
-            }
-            ControlMessage::WitnessJournal { call, epoch, witness, keys } => {
-                let is_kept = self.reconciler.recovery_mut().witness(epoch, witness, &keys);
-                self.out.reply(
-                    link,
-                    if is_kept { ControlReply::Accept(call) } else { ControlReply::Refuse(call) },
-                );
-            }
             // A node may announce only itself.
             ControlMessage::Announce(_, info) if info.node != node => return Ok(false),
             ControlMessage::Announce(call, info) => self.handle_announce(link, call, info, now)?,
@@ -544,7 +502,7 @@ impl Controller {
     ) -> Result<Option<ControlMessage>, InvalidMessage> {
         let Ok(message) = &Message::decode(frame) else { return Err(InvalidMessage) };
         if self.worker.rpc().take_reply(link, message, None, || now) {
-            self.reconciler.takeover_mut().leases().handle_reply(link.node(), now);
+            self.reconciler.handle_update(link, PeerUpdate::Reply, now, &mut self.out);
             return Ok(None);
         }
         if self.server.serve(link, message)? == Served::Done {
@@ -554,7 +512,7 @@ impl Controller {
         ControlMessage::accept(
             self.worker.router(),
             &self.flushes,
-            &self.follower,
+            &self.follower.known_rings(known),
             known,
             link,
             message,
@@ -623,7 +581,7 @@ impl Controller {
     /// See [`Controller::handle_event`].
     pub fn handle_tick(&mut self, now: Timestamp) -> Result<(), RingError> {
         if !self.authority.has_ticked_lately(now) {
-            self.reconciler.transition(LifecycleInput::StepDown, &mut self.out)?;
+            self.transition(LifecycleInput::StepDown)?;
         }
         let slept = self.sleep.tick(now);
         if !self.is_settled() || self.has_many_reads || self.expects_work() {
@@ -631,17 +589,19 @@ impl Controller {
         }
         self.authority.tick(now);
         self.peers.tick(now);
-        self.exits.check(&mut self.reconciler, now, &mut self.out)?;
+        let exits = self.exits.check(self.reconciler.known().members(), now);
+        self.apply(exits)?;
         // A worker may have sent a call by the previous view just before this one replaced it.
         for (node, _) in self.members().iter().filter(|(_, member)| !member.is_live()) {
             self.peers.down(node);
         }
-        self.reconciler.takeover_mut().advance_read_leases(now, &mut self.out);
+        self.reconciler.advance_read_leases(now, &mut self.out);
         self.memory.rebalance(now);
         self.server.finish_jobs();
         self.answer_announces();
-        self.withdrawal.check(&mut self.reconciler, slept, now, &mut self.out)?;
-        self.reconciler.advance_epochs(&mut self.out);
+        let fitness = self.withdrawal.check(self.reconciler.known(), slept, now, &mut self.out);
+        self.apply(fitness)?;
+        self.reconciler.advance_recovery(&mut self.out);
         if self.withdrawal.is_out() {
             // A node that is out neither joins, nor syncs or leads others.
             self.leaver.advance_while_out();
@@ -650,7 +610,7 @@ impl Controller {
             return self.check_links();
         }
         self.reconciler.advance_failover();
-        self.keep_peers_up_to_date(now);
+        self.keep_peers_up_to_date(now)?;
         self.reconciler.check_begun_work(&mut self.out)?;
         self.check_links()?;
         self.advance_ring_follower()?;
@@ -661,10 +621,11 @@ impl Controller {
     }
 
     /// Sends the peers what is due: recent reads, lease requests, syncs and flushes.
-    fn keep_peers_up_to_date(&mut self, now: Timestamp) {
+    fn keep_peers_up_to_date(&mut self, now: Timestamp) -> Result<(), RingError> {
         let others = self.reconciler.known().membership().live_others();
         self.clocks.advance(&others, now, &mut self.out);
-        self.namespaces.advance(&mut self.reconciler, &others, now, &mut self.out);
+        let copies = self.namespaces.advance(self.reconciler.known(), &others, now, &mut self.out);
+        self.apply(copies)?;
         let reads = self.reads.take_reports();
         self.has_many_reads = reads.are_many;
         for (primary, hashes) in self.reads.mark_as_read(&reads.mirrored_here, now) {
@@ -675,7 +636,7 @@ impl Controller {
         }
         // A lease is renewed on the tick that is nearest to its time.
         let due_by = now + self.sleep.pace().period() / 2;
-        self.reconciler.takeover_mut().leases().step(&others, due_by, now, &mut self.out);
+        self.reconciler.renew_leases(&others, due_by, now, &mut self.out);
         let input =
             SyncInput { is_settled: self.is_settled(), awaits_seeds: self.awaits_seeds(now) };
         self.reconciler.advance_syncs(input, now, &mut self.out);
@@ -684,47 +645,73 @@ impl Controller {
         self.floors.advance(&others, now, &mut self.out);
         self.configuration.raise_members_seen(others.len() + 1);
         self.reconciler.announce_configuration(self.secrets, &mut self.out);
+        Ok(())
     }
 
     /// Advances the changes that this node drives: its join, its stop or drain, and the ring change
     /// that it coordinates.
     fn advance_own_changes(&mut self, now: Timestamp) -> Result<(), RingError> {
-        let reconciler = &mut self.reconciler;
-        self.joiner.advance(
+        let join = self.joiner.advance(
             &mut self.follower,
             &self.coordinator,
-            reconciler,
+            self.reconciler.state(),
+            now,
+        )?;
+        self.apply(join)?;
+        let hand_over =
+            self.leaver.advance(&self.follower, &self.coordinator, self.reconciler.state());
+        self.apply(hand_over)?;
+        let lead = self.coordinator.take_lead(&self.follower, self.reconciler.known());
+        self.apply(lead)?;
+        let overdue = self.coordinator.advance(
+            &mut self.follower,
+            self.reconciler.state(),
             now,
             &mut self.out,
-        )?;
-        self.leaver.advance(&self.follower, &self.coordinator, reconciler, &mut self.out)?;
-        self.coordinator.advance(&mut self.follower, &mut self.reconciler, now, &mut self.out);
-        Ok(())
+        );
+        self.apply(overdue)
     }
 
     /// Applies the ring that was received as soon as that is safe, and continues the work of its phase.
     fn advance_ring_follower(&mut self) -> Result<(), RingError> {
-        if let Some(phase) = self.follower.poll_ready_phase(&mut self.reconciler, &mut self.out)? {
+        let change = self.follower.poll_phase(self.reconciler.state(), &mut self.out);
+        let is_new_phase = matches!(change, Some(Change::Phase(_)));
+        self.apply(change)?;
+        if is_new_phase {
             self.coordinator.reset_progress();
-            self.follower.apply(phase, &mut self.reconciler, &mut self.out)?;
+            self.follower.begin_phase();
         }
-        self.follower.advance(&mut self.reconciler, &mut self.out);
+        self.follower.check_barrier();
+        if self.reconciler.state().recovery.is_due() {
+            self.reconciler.advance_recovery(&mut self.out);
+        }
+        self.follower.advance(self.reconciler.state(), &mut self.out);
         Ok(())
     }
 
     fn answer_announces(&mut self) {
         let now = self.clock.now();
-        self.announces.answer(self.worker.router(), &self.reconciler, now, &mut self.out);
+        self.announces.answer(self.worker.router(), self.reconciler.state(), now, &mut self.out);
     }
 
     fn check_links(&mut self) -> Result<(), RingError> {
-        self.unlinked.check(
+        let known = self.reconciler.known();
+        let step_down = self.unlinked.check(
             &self.peers,
             self.clock.now(),
             &self.withdrawal,
-            &mut self.reconciler,
+            known,
             &mut self.out,
-        )
+        );
+        self.apply(step_down)
+    }
+
+    fn transition(&mut self, input: LifecycleInput) -> Result<(), RingError> {
+        self.apply([Change::Lifecycle(input)])
+    }
+
+    fn apply(&mut self, changes: impl IntoIterator<Item = Change>) -> Result<(), RingError> {
+        self.reconciler.apply(changes, &mut self.out)
     }
 
     /// Takes the next message for other nodes.
@@ -747,7 +734,7 @@ impl Controller {
     #[must_use]
     pub fn poll_shutdown(&mut self) -> bool {
         // A shutdown publishes no view, so nothing can fail.
-        let _ = self.reconciler.transition(LifecycleInput::ShutDown, &mut self.out);
+        let _ = self.transition(LifecycleInput::ShutDown);
         let _ = self.reconciler.check_begun_work(&mut self.out);
         let own = self.reconciler.known().own();
         *own.lifecycle() == Lifecycle::Ended && own.is_announcement_answered()
@@ -756,7 +743,7 @@ impl Controller {
     /// Whether the other nodes have this one's last journal, after [`Controller::poll_shutdown`].
     #[must_use]
     pub fn has_closed_epoch(&self) -> bool {
-        self.reconciler.recovery().is_closed()
+        self.reconciler.state().recovery.is_closed()
     }
 
     /// The ring for a warm file: the one by which this node has its items.
@@ -770,7 +757,7 @@ impl Controller {
     /// The epochs for a warm file.
     #[must_use]
     pub fn save_epochs(&self) -> EpochReport {
-        self.reconciler.recovery().epochs().save()
+        self.reconciler.state().recovery.epochs().save()
     }
 
     /// Hands the keys that are still to be removed, here or in remotes, over to other nodes, after

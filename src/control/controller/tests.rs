@@ -1,6 +1,7 @@
 //! Tests of the controller as a whole, on a single node. `tests/simulation` runs whole clusters.
 
 use super::*;
+use crate::change::NextPhase;
 use crate::discovery::DiscoveryScope;
 use crate::draining::{DrainOutcome, HandOverScope};
 use crate::wiring::ControlParts;
@@ -9,12 +10,13 @@ use ringcached_cluster::{
 };
 use ringcached_replication::testing::{NoReports, START_MS, info, parts_of, tick};
 use ringcached_replication::{ReplicationParts, Worker};
-use ringcached_ring::{Node, Ring};
+use ringcached_ring::{Layout, Node, Ring};
 use ringcached_telemetry::Topics;
 use ringcached_wire::{
     Ack, Announce, Execute, Frames, Message, ReplicaBody, ReplicaItem, Replicate, Role,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
@@ -58,7 +60,7 @@ fn nothing_executes_by_the_old_view_after_a_step_down() {
     let worker = Worker::new(&parts, 0);
     tick(&parts, NOW);
     assert!(worker.router().is_up_to_date(NOW));
-    controller.reconciler.transition(LifecycleInput::StepDown, &mut controller.out).unwrap();
+    controller.transition(LifecycleInput::StepDown).unwrap();
     assert!(!worker.router().is_up_to_date(NOW), "others may have written newer data");
     // This batch begins after the step-down, and before the other nodes know of it.
     let batch = worker.begin_batch();
@@ -263,10 +265,13 @@ fn only_a_shutdown_in_a_minority_prefers_the_warm_file_to_a_drain() {
         let nodes: Vec<_> = (1..=owners).map(|node| info(NodeId(node)).ring_node()).collect();
         let ring = Ring::new(alone.old.layout(), &nodes).unwrap();
         let rings = RingState::bootstrap(alone.cluster, ring, alone.settings());
-        reconciler.apply_rings(AppliedRings::new(rings), out).unwrap();
+        let applied = AppliedRings::new(rings);
+        let phase =
+            NextPhase { applied, transfers: None, is_interrupted: false, has_missed_phases: false };
+        reconciler.apply([Change::Phase(phase.into())], out).unwrap();
         drain.set_keeps_memory();
         begin(drain, HandOverScope::Drain);
-        leaver.advance(follower, coordinator, reconciler, out).unwrap();
+        leaver.advance(follower, coordinator, reconciler.state());
         drain.outcome()
     };
     assert_eq!(outcome(5, DrainHandle::begin_shutdown), Some(DrainOutcome::Empty));
@@ -285,14 +290,14 @@ fn a_node_waits_for_owners_beyond_a_partition() {
     controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
     let notice = LivenessNotice { node, generation: 1, incarnation: 0, cause: Cause::NoAnswer };
     controller.handle_event(&MemberEvent::Down(notice), now).unwrap();
-    assert!(!controller.reconciler.known().has_unknown_owners(), "the node is down");
+    assert!(controller.reconciler.known().unknown_owners().is_empty(), "the node is down");
     controller.reconciler.rejoin_after_partition(2, &mut controller.out).unwrap();
     assert!(
-        controller.reconciler.known().has_unknown_owners(),
+        controller.reconciler.known().unknown_owners() == [node],
         "the node may have been on the other side"
     );
     clock.fetch_add(1000, Ordering::Relaxed);
-    assert!(!controller.reconciler.known().has_unknown_owners(), "it did not answer in time");
+    assert!(controller.reconciler.known().unknown_owners().is_empty(), "it did not answer in time");
 }
 
 #[test]
@@ -472,10 +477,13 @@ fn a_node_that_returns_gets_no_copies_on_the_links_of_its_last_generation() {
 #[test]
 fn a_peer_stays_in_contact_while_the_info_of_its_new_generation_is_missing() {
     let (mut controller, ..) = with_peer();
-    controller.reconciler.advance_epochs(&mut controller.out);
+    controller.reconciler.advance_recovery(&mut controller.out);
     let generation = info(OTHER).generation + 1;
     let notice = LivenessNotice { node: OTHER, generation, incarnation: 0, cause: Cause::Itself };
     controller.handle_event(&MemberEvent::Alive(notice), NOW).unwrap();
-    controller.reconciler.advance_epochs(&mut controller.out);
-    assert_eq!(controller.reconciler.recovery().epochs().generation_of(OTHER), Some(generation));
+    controller.reconciler.advance_recovery(&mut controller.out);
+    assert_eq!(
+        controller.reconciler.state().recovery.epochs().generation_of(OTHER),
+        Some(generation)
+    );
 }

@@ -2,7 +2,7 @@
 //! one only when no work by the earlier state is left here.
 
 use crate::effects::EffectQueue;
-use crate::reconciler::Reconciler;
+use crate::state::ControlState;
 use crate::transmit::ControlReply;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
@@ -50,11 +50,11 @@ impl PendingAnnounces {
     pub(crate) fn answer(
         &mut self,
         router: &Router,
-        reconciler: &Reconciler,
+        state: ControlState<'_>,
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        let membership = reconciler.known().membership();
+        let membership = state.known.membership();
         self.announces.retain_mut(|PendingAnnounce { link, call, received, barrier }| {
             let node = link.node();
             let is_shutting_down = membership.shutdown_generation(node) == Some(link.generation());
@@ -64,7 +64,7 @@ impl PendingAnnounces {
             }
             // Calls that could not be sent count as ended, and their slots are marked stale. A node
             // that shuts down is not synced.
-            let answer = if is_shutting_down || reconciler.has_caught_up(node) {
+            let answer = if is_shutting_down || state.syncs.has_caught_up(node) {
                 ControlReply::Accept(*call)
             } else if now >= *received + SYNC_WAIT {
                 ControlReply::Refuse(*call)

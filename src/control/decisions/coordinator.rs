@@ -3,9 +3,10 @@
 
 use super::allocator::Allocator;
 use super::ring_follower::RingFollower;
-use crate::effects::{ControlEffect, EffectQueue};
+use crate::change::Change;
+use crate::effects::{ControlEffect, EffectQueue, PhaseWait};
 use crate::knowledge::Knowledge;
-use crate::reconciler::Reconciler;
+use crate::state::ControlState;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_cluster::{
     CoordinatorInput, Member, NodeInfo, NodeState, OwnerInput, RevisionOrder, RingPhase, RingState,
@@ -48,6 +49,7 @@ const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);
 pub(crate) struct Coordinator {
     started: Timestamp,
     grace: Duration,
+    leads: bool,
     /// Since when the ring has had an owner whose grace period is over.
     removal_due_at: Option<Timestamp>,
     /// The highest ballot of a coordinator that other nodes answered with, and that coordinator.
@@ -65,17 +67,6 @@ pub(crate) struct Coordinator {
     awaited: BTreeMap<NodeId, Timestamp>,
     /// How often the nodes that are overdue were logged.
     waits_logged: u32,
-}
-
-/// A phase of a ring change that waits too long.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PhaseWait {
-    /// The phase.
-    pub phase: RingPhase,
-    /// How long the phase has waited.
-    pub waited: Duration,
-    /// The names of the nodes that have not finished the phase.
-    pub names: Vec<Box<str>>,
 }
 
 /// The ring that was last sent to a peer, and how the peer answered.
@@ -122,16 +113,23 @@ impl Coordinator {
         self.sent_rings.remove(&node);
     }
 
-    /// Whether the other side of a partition may have continued: one of its nodes has not sent its
-    /// info yet, or serves and has not applied the ring of this node.
-    pub(crate) fn may_have_other_ring(&self, follower: &RingFollower, known: &Knowledge) -> bool {
-        let may_differ = |(node, member): (NodeId, &Member)| {
+    /// The nodes that may have continued on the other side of a partition: they have not sent their
+    /// info yet, or serve and have not applied the ring of this node.
+    pub(crate) fn nodes_with_other_ring(
+        &self,
+        follower: &RingFollower,
+        known: &Knowledge,
+    ) -> Vec<NodeId> {
+        if !follower.may_be_outdated() {
+            return Vec::new();
+        }
+        let may_differ = |&(node, member): &(NodeId, &Member)| {
             let follows = || self.has_applied(node, member.generation);
             let is_known = member.current_info().is_some();
             member.is_live() && (!is_known || known.membership().can_execute(node) && !follows())
         };
-        let mut others = known.members().iter().filter(|&(node, _)| node != known.me());
-        follower.may_be_outdated() && others.any(may_differ)
+        let others = known.members().iter().filter(|&(node, _)| node != known.me());
+        others.filter(may_differ).map(|(node, _)| node).collect()
     }
 
     /// Forgets all answers, because a new phase or coordinator begins.
@@ -181,58 +179,64 @@ impl Coordinator {
         }
     }
 
-    /// Drives the ring change if this node is the coordinator: sends the present phase to all live
-    /// nodes, and starts the next one.
-    pub(crate) fn advance(
+    /// Takes over the ring change, if this node has become the coordinator or was replaced for a while.
+    pub(crate) fn take_lead(
         &mut self,
-        follower: &mut RingFollower,
-        reconciler: &mut Reconciler,
-        now: Timestamp,
-        out: &mut EffectQueue,
-    ) {
-        let known = reconciler.known();
-        self.allocator.forget_returned(known);
-        if !follower.is_up_to_date() {
-            return;
-        }
-        let Some(applied) = known.rings() else { return };
+        follower: &RingFollower,
+        known: &Knowledge,
+    ) -> Option<Change> {
+        let applied = known.rings().filter(|_rings| follower.is_up_to_date())?;
         let me = known.me();
-        let Some(rings) = applied.led_by(me, known.coordinator(), self.seen) else {
+        let rings = applied.led_by(me, known.coordinator(), self.seen);
+        self.leads = rings.is_some();
+        if !self.leads {
             self.removal_due_at = None;
             self.sent_rings.clear();
             self.reset_progress();
-            if reconciler.set_overdue_nodes(Vec::new()) {
-                reconciler.publish_overview();
-            }
-            return;
-        };
-        if rings.version() != applied.version() {
-            reconciler.set_coordinator(rings.ballot, me);
-            self.reset_progress();
-            reconciler.set_overdue_nodes(Vec::new());
         }
-        let live = live_nodes(reconciler.known());
-        self.send_phase(&rings, &live, reconciler.known(), now, out);
+        let rings = rings.filter(|rings| rings.version() != applied.version())?;
+        self.reset_progress();
+        Some(Change::Coordinator(rings.ballot, me))
+    }
+
+    /// Drives the ring change if this node [leads](Self::take_lead) it: sends the present phase to all
+    /// live nodes, and starts the next one.
+    pub(crate) fn advance(
+        &mut self,
+        follower: &mut RingFollower,
+        state: ControlState<'_>,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Option<Change> {
+        let known = state.known;
+        self.allocator.forget_returned(known);
+        let rings = known.rings().filter(|_rings| follower.is_up_to_date())?;
+        if !self.leads {
+            return Some(Change::Overdue(Vec::new()));
+        }
+        let live = live_nodes(known);
+        self.send_phase(rings, &live, known, now, out);
         let late_after = (rings.phase == RingPhase::HandOver).then(|| {
             // The limit doubles after several timeouts, so that busy nodes finish in the end.
             let doublings = self.timeouts.saturating_sub(HAND_OVER_TRIES).min(3);
-            follower.hand_over_limit(reconciler.known()) * (1 << doublings)
+            follower.hand_over_limit(known) * (1 << doublings)
         });
-        let input = self.assess(&rings, live, late_after, follower, reconciler, now);
+        let input = self.assess(rings, live, late_after, follower, state, now);
         let allocate = |wanted| self.allocator.ring(wanted, follower.former_ring());
         let Some(next) = rings.next(&input, allocate) else {
-            let awaited = self.awaited_in(&rings, &input.live, follower, reconciler);
-            return self.log_phase_wait(rings.phase, &awaited, reconciler, now, out);
+            let awaited = self.awaited_in(rings, &input.live, follower, state);
+            return Some(Change::Overdue(self.overdue(rings.phase, &awaited, known, now, out)));
         };
         if next.phase == RingPhase::Commit {
             self.timeouts = 0;
         } else if input.is_late && !input.is_acknowledged {
-            let limit = follower.hand_over_limit(reconciler.known());
+            let limit = follower.hand_over_limit(known);
             let pause = limit * (1 << self.timeouts.min(HAND_OVER_DOUBLINGS));
             self.next_hand_over_at = now + pause;
             self.timeouts += 1;
         }
         follower.follow(next);
+        None
     }
 
     /// Sends the ring to all live nodes that have not finished its phase.
@@ -279,10 +283,10 @@ impl Coordinator {
         live: LiveNodes,
         late_after: Option<Duration>,
         follower: &RingFollower,
-        reconciler: &Reconciler,
+        state: ControlState<'_>,
         now: Timestamp,
     ) -> CoordinatorInput {
-        let known = reconciler.known();
+        let known = state.known;
         let me = known.me();
         let peers = live
             .iter()
@@ -291,7 +295,7 @@ impl Coordinator {
         let must_pause = rings.phase == RingPhase::Fill && now < self.next_hand_over_at;
         let is_acknowledged =
             peers.clone().all(|(node, generation)| self.has_acknowledged(node, generation))
-                && follower.has_finished_phase(reconciler)
+                && follower.has_finished_phase(state)
                 && !must_pause;
         if peers.all(|(node, generation)| self.has_applied(node, generation)) {
             self.established = Some(rings.ballot);
@@ -322,7 +326,7 @@ impl Coordinator {
             is_established: self.established == Some(rings.ballot),
             is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),
             has_majority: known.has_majority(Member::is_live),
-            has_quarantined: reconciler.recovery().epochs().has_quarantined(is_warm),
+            has_quarantined: state.recovery.epochs().has_quarantined(is_warm),
         }
     }
 
@@ -332,10 +336,10 @@ impl Coordinator {
         rings: &RingState,
         live: &LiveNodes,
         follower: &RingFollower,
-        reconciler: &Reconciler,
+        state: ControlState<'_>,
     ) -> BTreeSet<NodeId> {
-        let me = reconciler.known().me();
-        let has_finished = follower.has_finished_phase(reconciler);
+        let me = state.known.me();
+        let has_finished = follower.has_finished_phase(state);
         if rings.phase == RingPhase::Settled && self.is_idle() && has_finished {
             return BTreeSet::new();
         }
@@ -352,32 +356,30 @@ impl Coordinator {
         live.iter().filter(lacks).map(|(&node, _)| node).collect()
     }
 
-    /// Records the nodes that a phase has waited for too long, and logs them.
-    fn log_phase_wait(
+    /// Returns the nodes that a phase has waited for too long, and logs them.
+    fn overdue(
         &mut self,
         phase: RingPhase,
         awaited: &BTreeSet<NodeId>,
-        reconciler: &mut Reconciler,
+        known: &Knowledge,
         now: Timestamp,
         out: &mut EffectQueue,
-    ) {
+    ) -> Vec<NodeId> {
         let since = &mut self.awaited;
         since.retain(|node, _| awaited.contains(node));
         let waits =
             awaited.iter().map(|&node| (node, now.since(*since.entry(node).or_insert(now))));
         let late: Vec<_> = waits.filter(|&(_, waited)| waited >= PHASE_WAIT).collect();
-        if reconciler.set_overdue_nodes(late.iter().map(|&(node, _)| node).collect()) {
-            reconciler.publish_overview();
-        }
         let Some(waited) = late.iter().map(|&(_, waited)| waited).max() else {
             self.waits_logged = 0;
-            return;
+            return Vec::new();
         };
         if waited >= PHASE_WAIT * (1 << self.waits_logged.min(20)) {
             self.waits_logged += 1;
-            let names = late.iter().map(|&(node, _)| reconciler.known().name(node)).collect();
+            let names = late.iter().map(|&(node, _)| known.name(node)).collect();
             out.push(ControlEffect::LogPhaseWait(PhaseWait { phase, waited, names }));
         }
+        late.into_iter().map(|(node, _)| node).collect()
     }
 
     /// Whether a peer has applied the ring that this node sent it as the coordinator.

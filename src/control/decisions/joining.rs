@@ -1,15 +1,17 @@
-//! Joining: when a node may serve after its start, and when it may bootstrap a cluster.
+//! Joining: the search for the seeds, and the steps that a node takes once it is
+//! [ready](super::readiness).
 
 use super::coordinator::Coordinator;
+use super::readiness::{self, Clearance, Condition, JoinFacts, Unmet};
 use super::ring_follower::RingFollower;
-use crate::controller::ControllerConfig;
-use crate::effects::EffectQueue;
+use crate::change::{Change, JoinWait};
+use crate::config::ControllerConfig;
 use crate::knowledge::Knowledge;
-use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
-use crate::reconciler::{Reconciler, status};
-use ringcached_calls::OverviewCell;
-use ringcached_cluster::{Bootstrap, NodeState, Quorum, RingPhase, Seeds, SeedsMet};
+use crate::knowledge::lifecycle::LifecycleInput;
+use crate::state::ControlState;
+use ringcached_cluster::{Bootstrap, NodeState, Quorum, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
+use ringcached_recovery::Stage;
 use ringcached_replication::Authority;
 use ringcached_ring::{NodeId, RingError};
 use std::collections::BTreeSet;
@@ -19,7 +21,6 @@ use std::time::Duration;
 
 /// Leads a node from its seeds to the point at which it may serve.
 pub(crate) struct Joiner {
-    overviews: Arc<OverviewCell>,
     authority: Arc<Authority>,
     seeds: Seeds,
     started: Timestamp,
@@ -31,12 +32,10 @@ pub(crate) struct Joiner {
 impl Joiner {
     pub(crate) fn new(
         config: ControllerConfig,
-        overviews: &Arc<OverviewCell>,
         authority: &Arc<Authority>,
         started: Timestamp,
     ) -> Self {
         Self {
-            overviews: Arc::clone(overviews),
             authority: Arc::clone(authority),
             seeds: config.seeds,
             started,
@@ -50,83 +49,60 @@ impl Joiner {
         self.seeds = seeds;
     }
 
-    /// Tells the lifecycle of a joining node what the cluster looks like now.
+    /// Takes the next step of a joining node, or says what it waits for.
     pub(crate) fn advance(
         &self,
         follower: &mut RingFollower,
         coordinator: &Coordinator,
-        reconciler: &mut Reconciler,
+        state: ControlState<'_>,
         now: Timestamp,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        if reconciler.known().own().is_return_refused() {
-            // That withdraws the announcement, so the other owners serve until this one has caught up.
-            reconciler.forget_syncs();
+    ) -> Result<Vec<Change>, RingError> {
+        let known = state.known;
+        if known.lifecycle().stage() != Stage::Joining {
+            return Ok(vec![Change::JoinWait(None)]);
         }
-        let known = reconciler.known();
-        let (Lifecycle::Joining(_) | Lifecycle::Announcing(..)) = known.lifecycle() else {
-            return Ok(());
-        };
-        let others = known.required_syncs(now);
-        let is_accepted = known.own().is_accepted_by(&known.membership().generations(&others));
+        let peers = &known.required_syncs(now);
+        let is_accepted = known.own().is_accepted_by(&known.membership().generations(peers));
+        // A peer accepts once it has synced this node, which says nothing of later syncs.
         let is_accepted =
-            is_accepted.map(|by_all| by_all && !reconciler.has_asked_for_sync_since_announce());
-        if self.overviews.last().waits_for != status::waits_for(known) {
-            reconciler.publish_overview();
+            is_accepted.map(|by_all| by_all && !state.recovery.has_asked_for_resync());
+        let verdict = readiness::assess(JoinFacts {
+            state,
+            follower,
+            coordinator,
+            peers,
+            is_accepted,
+            bootstrap_barred_by: self.bootstrap_barred_by(known, now),
+            has_work_ended: self.authority.is_in_service(),
+        });
+        let mut changes = Vec::new();
+        if known.own().is_return_refused() {
+            changes.push(Change::ForgetSyncs);
         }
-        let Some(rings) = known.rings() else {
-            let waits_for_others = !follower.is_up_to_date()
-                || !self.may_bootstrap(&others, known, now)
-                || !self.is_safe_to_serve(follower, coordinator, reconciler);
-            if !waits_for_others {
-                bootstrap_if_first(&others, follower, known)?;
-            } else if !others.is_empty() {
-                reconciler.repeat_join_announce(now, out);
+        let goal = match verdict {
+            Ok(Clearance::Enter(goal)) => Some(goal),
+            Ok(Clearance::Bootstrap) => {
+                bootstrap_if_first(peers, follower, known)?;
+                None
             }
-            return Ok(());
+            Err(_) => None,
         };
-        let goal = match rings.phase {
-            // A newer ring has to be applied first.
-            _ if !follower.is_up_to_date() => None,
-            _ if rings.is_on_read_ring(known.me()) => Some(NodeState::Serving),
-            // The node has received all data of its new slots.
-            RingPhase::HandOver if rings.has(known.me()) => Some(NodeState::Synced),
-            _ => None,
-        };
-        let is_synced =
-            goal == Some(NodeState::Synced) || others.iter().all(|&node| known.is_synced_by(node));
-        // In large clusters this takes long, so it is checked last.
-        let is_safe = (is_accepted.is_some() || goal.is_some() && is_synced)
-            && self.is_safe_to_serve(follower, coordinator, reconciler)
-            && reconciler.are_epochs_ready();
-        let input = LifecycleInput::Joins { goal, is_synced, is_safe, is_accepted };
-        reconciler.transition(input, out)?;
-        if goal.is_some() && !others.is_empty() {
-            reconciler.repeat_join_announce(now, out);
+        changes.push(Change::Lifecycle(LifecycleInput::Joins { goal, is_accepted }));
+        let unmet = verdict.err();
+        if !peers.is_empty() && unmet.as_ref().is_some_and(|unmet| unmet.0 != Condition::Ring) {
+            changes.push(Change::RepeatJoin);
         }
-        Ok(())
+        let wait = |Unmet(condition, nodes)| JoinWait { reason: condition.reason(), nodes };
+        changes.push(Change::JoinWait(unmet.map(wait)));
+        Ok(changes)
     }
 
-    /// Whether no other node can still execute for the slots of this one: all owners are known, the
-    /// leases of those that are down have expired, and no other side of a partition has continued.
-    fn is_safe_to_serve(
-        &self,
-        follower: &RingFollower,
-        coordinator: &Coordinator,
-        reconciler: &Reconciler,
-    ) -> bool {
-        let known = reconciler.known();
-        self.authority.is_in_service()
-            && reconciler.takeover().have_leases_expired(known.rings())
-            && !coordinator.may_have_other_ring(follower, known)
-            && !known.has_unknown_owners()
-    }
-
-    /// Whether this node has searched long enough for a cluster, and has heard from all `others`.
-    fn may_bootstrap(&self, others: &[NodeId], known: &Knowledge, now: Timestamp) -> bool {
-        !self.awaits_seeds(known, now)
-            && !self.is_bootstrap_blocked(known)
-            && others.iter().all(|&node| known.synced_by(node).is_some())
+    fn bootstrap_barred_by(&self, known: &Knowledge, now: Timestamp) -> Option<Condition> {
+        if self.awaits_seeds(known, now) {
+            return Some(Condition::Seeds);
+        }
+        (known.rings().is_none() && self.is_bootstrap_blocked(known))
+            .then_some(Condition::Compatibility)
     }
 
     /// Whether incompatible nodes keep this one from bootstrapping a cluster. Two clusters must not
@@ -176,9 +152,6 @@ fn bootstrap_if_first(
     follower: &mut RingFollower,
     known: &Knowledge,
 ) -> Result<(), RingError> {
-    if known.is_cluster_known() {
-        return Ok(());
-    }
     let infos = others.iter().map(|&node| known.members().current_info(node));
     let Some(others) = infos.collect::<Option<Vec<_>>>() else { return Ok(()) };
     let bootstrap = Bootstrap { me: known.info(), others: &others, saved: follower.former_ring() };

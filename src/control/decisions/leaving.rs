@@ -7,16 +7,16 @@
 
 use super::coordinator::Coordinator;
 use super::ring_follower::RingFollower;
+use crate::change::Change;
 use crate::decisions::stop_risk::{RiskAssessor, StopRisk};
 use crate::draining::{DrainHandle, DrainOutcome, HandOverScope};
-use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
-use crate::reconciler::Reconciler;
+use crate::state::ControlState;
 use ringcached_cluster::{Liveness, Membership, NodeInfo, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::SharedView;
-use ringcached_ring::{NodeId, RingError};
+use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
 use std::sync::Arc;
@@ -64,23 +64,22 @@ impl Leaver {
         &mut self,
         follower: &RingFollower,
         coordinator: &Coordinator,
-        reconciler: &mut Reconciler,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        let Some(scope) = self.drain.requested_scope() else { return Ok(()) };
+        state: ControlState<'_>,
+    ) -> Option<Change> {
+        let scope = self.drain.requested_scope()?;
         self.since.get_or_insert(self.clock.now());
         let outcome = match scope {
-            HandOverScope::Drain if self.prefers_warm_file(reconciler.known()) => {
+            HandOverScope::Drain if self.prefers_warm_file(state.known) => {
                 Some(self.outcome_alone())
             }
-            HandOverScope::Drain => self.drain_outcome(follower, coordinator, reconciler),
-            HandOverScope::Stop => self.stop_outcome(reconciler.known()),
+            HandOverScope::Drain => self.drain_outcome(follower, coordinator, state),
+            HandOverScope::Stop => self.stop_outcome(state.known),
         };
-        match outcome {
-            Some(outcome) => self.drain.end(outcome),
-            None => reconciler.transition(LifecycleInput::HandOver(scope), out)?,
-        }
-        Ok(())
+        let Some(outcome) = outcome else {
+            return Some(Change::Lifecycle(LifecycleInput::HandOver(scope)));
+        };
+        self.drain.end(outcome);
+        None
     }
 
     /// Lets a node that has withdrawn stop at once. The others serve without it, so it has nothing to
@@ -113,16 +112,16 @@ impl Leaver {
         &self,
         follower: &RingFollower,
         coordinator: &Coordinator,
-        reconciler: &Reconciler,
+        state: ControlState<'_>,
     ) -> Option<DrainOutcome> {
-        let known = reconciler.known();
+        let known = state.known;
         let membership = known.membership();
         let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
         let me = known.me();
         let is_over = rings.phase == RingPhase::Settled || !known.own().has_served();
         if !rings.has(me) && is_over {
             let all_know = rings.coordinator != me || coordinator.is_idle();
-            let is_finished = follower.has_finished_phase(reconciler);
+            let is_finished = follower.has_finished_phase(state);
             return (is_finished && all_know).then_some(DrainOutcome::HandedOver);
         }
         let others = rings.nodes().map(|node| node.id);

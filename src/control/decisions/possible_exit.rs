@@ -3,13 +3,12 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
+use crate::change::Change;
 use crate::effects::EffectQueue;
-use crate::reconciler::Reconciler;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
-use ringcached_cluster::Cause;
+use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::RingError;
 use ringcached_wire::NodeGeneration;
 
 /// A failover that takes longer waits for something that faster ticks would not bring about.
@@ -55,26 +54,14 @@ impl ExitProbes {
     }
 
     /// Reports nodes whose probe has failed as down. Others may take over their slots at once.
-    pub(crate) fn check(
-        &mut self,
-        reconciler: &mut Reconciler,
-        now: Timestamp,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
+    pub(crate) fn check(&mut self, members: &Members, now: Timestamp) -> Vec<Change> {
         let is_over = |exit: &mut PossibleExit| now >= exit.until || exit.probe.is_complete();
-        let decided: Vec<PossibleExit> = self.exits.extract_if(.., is_over).collect();
-        for PossibleExit { ended, probe, .. } in decided {
-            let NodeGeneration { node, generation } = ended;
-            let member = reconciler.known().members().find(node);
-            let is_current = member.is_some_and(|member| member.generation == generation);
-            if !is_current || probe.is_accepted() {
-                continue;
-            }
-            reconciler.declare_down(ended, Cause::ProcessEnded, now, out)?;
-            // Gossip may have reported the node as down before, without knowing that its process
-            // has ended.
-            reconciler.takeover_mut().end_leases_of(node);
-        }
-        Ok(())
+        let has_ended = |PossibleExit { ended, probe, .. }: &PossibleExit| {
+            let member = members.find(ended.node);
+            !probe.is_accepted()
+                && member.is_some_and(|member| member.generation == ended.generation)
+        };
+        let ended = self.exits.extract_if(.., is_over).filter(has_ended);
+        ended.map(|exit| Change::ProcessEnded(exit.ended)).collect()
     }
 }

@@ -11,13 +11,14 @@
 //! call each other, at most one continues to serve.
 
 use super::withdrawal::Withdrawal;
+use crate::change::Change;
 use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
-use crate::reconciler::Reconciler;
 use ringcached_calls::Peers;
 use ringcached_cluster::Quorum;
 use ringcached_protocol::item::Timestamp;
-use ringcached_ring::{NodeId, RingError};
+use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -61,14 +62,13 @@ impl UnlinkedPeers {
         peers: &Peers,
         now: Timestamp,
         withdrawal: &Withdrawal,
-        reconciler: &mut Reconciler,
+        known: &Knowledge,
         out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
+    ) -> Option<Change> {
         if now < self.next_check_at {
-            return Ok(());
+            return None;
         }
         self.next_check_at = now + CHECK_PERIOD;
-        let known = reconciler.known();
         let others = known.membership().live_others();
         let unlinked = others.iter().copied().filter(|&node| !known.is_linked(node));
         self.update(&unlinked.collect(), now);
@@ -76,7 +76,7 @@ impl UnlinkedPeers {
             // The others refuse its requests, so its clients get an error at once.
             peers.set_unreachable(others.into_iter().collect());
             self.postpone_logs(now);
-            return Ok(());
+            return None;
         }
         let out_of_reach = self.out_of_reach(now);
         for node in self.take_unlogged(&out_of_reach, now) {
@@ -88,9 +88,8 @@ impl UnlinkedPeers {
         peers.set_unreachable(out_of_reach);
         if steps_down {
             out.push(ControlEffect::LogSteppedDown);
-            reconciler.transition(LifecycleInput::StepDown, out)?;
         }
-        Ok(())
+        steps_down.then_some(Change::Lifecycle(LifecycleInput::StepDown))
     }
 
     /// Updates the list of live nodes that have no link.

@@ -1,20 +1,21 @@
 //! Follows the rings that the coordinator sends: decides when this node may switch to a ring, and
 //! when it has finished the work of a phase.
 
+use crate::change::{Change, NextPhase};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
-use crate::reconciler::Reconciler;
+use crate::state::ControlState;
 use crate::transmit::ControlReply;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     AppliedRings, FollowerInput, FormerRing, NodeInfo, NodeState, PendingStep, PhaseCondition,
-    PlanFlaw, PlannedPhase, RingAnswer, RingBuild, RingPhase, RingState, RingVersion,
+    PlannedPhase, RingAnswer, RingBuild, RingPhase, RingState, RingVersion,
 };
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Authority, Barrier, Repairs, WorkInFlight};
-use ringcached_ring::{Node, NodeId, Ring, RingError};
+use ringcached_replication::{Authority, Barrier, WorkInFlight};
+use ringcached_ring::{NodeId, Ring};
 use ringcached_telemetry::Clock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -35,7 +36,6 @@ pub(crate) struct RingFollower {
     authority: Arc<Authority>,
     work: WorkInFlight,
     peers: Arc<Peers>,
-    repairs: Arc<Repairs>,
     clock: Arc<Clock>,
     former: Option<FormerRing>,
     /// The phase whose coordinator has been sent the former ring.
@@ -53,11 +53,6 @@ pub(crate) struct RingFollower {
     applied_at: Timestamp,
     /// Work that began by the previous ring.
     barrier: Option<Barrier>,
-    /// The transfer plan of this change is invalid: nothing is transferred, and the change stops
-    /// here.
-    is_refused: bool,
-    /// The nodes to which this one must transfer slots in this change.
-    receivers: BTreeSet<NodeId>,
 }
 
 /// Whether the rest of the cluster may have another ring.
@@ -79,14 +74,6 @@ struct PendingPhase {
     has_missed_phases: bool,
     /// The phase with its transfers, once they are planned.
     built: Option<PlannedPhase>,
-}
-
-/// A ring that this node must apply now.
-pub(crate) struct ReadyPhase {
-    rings: RingState,
-    applied: AppliedRings,
-    transfers: Result<Vec<(NodeId, Vec<u32>)>, PlanFlaw>,
-    has_missed_phases: bool,
 }
 
 /// Plans the transfers of the next phase on another thread, one phase at a time.
@@ -113,7 +100,6 @@ impl RingFollower {
         authority: &Arc<Authority>,
         work: &WorkInFlight,
         peers: &Arc<Peers>,
-        repairs: &Arc<Repairs>,
         clock: &Arc<Clock>,
         saved: Option<Ring>,
     ) -> Self {
@@ -121,7 +107,6 @@ impl RingFollower {
             authority: Arc::clone(authority),
             work: work.clone(),
             peers: Arc::clone(peers),
-            repairs: Arc::clone(repairs),
             clock: Arc::clone(clock),
             former: saved.map(FormerRing::saved),
             former_sent_in: None,
@@ -133,8 +118,6 @@ impl RingFollower {
             waiting_coordinators: BTreeMap::new(),
             applied_at: Timestamp::default(),
             barrier: None,
-            is_refused: false,
-            receivers: BTreeSet::new(),
         }
     }
 
@@ -200,17 +183,17 @@ impl RingFollower {
         link: &Arc<Link>,
         call: u32,
         theirs: RingState,
-        reconciler: &mut Reconciler,
+        known: &Knowledge,
         out: &mut EffectQueue,
-    ) {
-        let known = reconciler.known();
+    ) -> Option<Change> {
         let pending = self.pending.as_ref().map(|pending| &pending.rings);
         let answer = RingAnswer::to(&theirs, known.rings(), pending, known.coordinator());
         if answer == RingAnswer::Refuse {
             let rings =
                 pending.or(known.rings()).map(|rings| ringcached_wire::encode_rings(rings, &[]));
             out.reply(link, ControlReply::Refuse(call));
-            return out.reply(link, ControlReply::NewerRing(rings.unwrap_or_default()));
+            out.reply(link, ControlReply::NewerRing(rings.unwrap_or_default()));
+            return None;
         }
         if let RingTrust::Unconfirmed { senders } = &mut self.trust {
             senders.insert(link.node());
@@ -229,47 +212,53 @@ impl RingFollower {
         let waiting =
             WaitingCoordinator { link: Arc::clone(link), call: Some(call), version, asked_at };
         self.waiting_coordinators.insert(link.node(), waiting);
-        match answer {
-            RingAnswer::Follow { has_missed_phases } => {
-                self.follow(theirs);
-                if has_missed_phases {
-                    self.mark_phases_missed();
-                }
-            }
-            _ => reconciler.set_coordinator(theirs.ballot, theirs.coordinator),
+        let RingAnswer::Follow { has_missed_phases } = answer else {
+            return Some(Change::Coordinator(theirs.ballot, theirs.coordinator));
+        };
+        self.follow(theirs);
+        if has_missed_phases {
+            self.mark_phases_missed();
         }
+        None
     }
 
     /// Prepares the ring that was received, and returns it as soon as no primary executes by the
-    /// previous one. The caller must pass it to [`RingFollower::apply`].
-    pub(crate) fn poll_ready_phase(
+    /// previous one. Once it has been applied, call [`RingFollower::begin_phase`].
+    pub(crate) fn poll_phase(
         &mut self,
-        reconciler: &mut Reconciler,
+        state: ControlState<'_>,
         out: &mut EffectQueue,
-    ) -> Result<Option<ReadyPhase>, RingError> {
-        let Some(pending) = &self.pending else { return Ok(None) };
-        let known = reconciler.known();
+    ) -> Option<Change> {
+        let pending = self.pending.as_ref()?;
+        let known = state.known;
         let input = FollowerInput {
             me: known.info(),
             members: known.members(),
             applied: known.rings(),
             is_cluster_known: known.rings().is_some() || known.is_cluster_known(),
-            has_recovered: reconciler.takeover().has_recovered(Some(&pending.rings)),
+            has_recovered: state.takeover.has_recovered(Some(&pending.rings)),
         };
         let step = input.next_step(&pending.rings, pending.has_missed_phases);
         match step {
-            PendingStep::StepDown => reconciler.transition(LifecycleInput::StepDown, out)?,
+            PendingStep::StepDown => return Some(Change::Lifecycle(LifecycleInput::StepDown)),
             PendingStep::Discard => self.pending = None,
             PendingStep::Wait | PendingStep::Apply => self.plan_pending_phase(known),
         }
-        let pending =
-            self.pending.take_if(|pending| step == PendingStep::Apply && pending.built.is_some());
-        let Some(PendingPhase { rings, has_missed_phases, built: Some(built) }) = pending else {
-            return Ok(None);
-        };
-        // Another coordinator may have sent the same ring since.
-        let applied = built.applied.with_coordinator(rings.ballot, rings.coordinator);
-        Ok(Some(ReadyPhase { rings, applied, transfers: built.transfers, has_missed_phases }))
+        let PendingPhase { rings, has_missed_phases, built } = self
+            .pending
+            .take_if(|pending| step == PendingStep::Apply && pending.built.is_some())?;
+        let PlannedPhase { applied, transfers } = built?;
+        let log = |flaw| out.push(ControlEffect::LogRefusedPlan(rings.revision, flaw));
+        let transfers = transfers.map_err(log).ok();
+        out.push(ControlEffect::LogRingPhase(rings.phase, rings.revision));
+        self.former = FormerRing::after(self.former.take(), &rings, known.me());
+        Some(Change::Phase(Box::new(NextPhase {
+            // Another coordinator may have sent the same ring since.
+            applied: applied.with_coordinator(rings.ballot, rings.coordinator),
+            transfers,
+            is_interrupted: mem::take(&mut self.is_interrupted),
+            has_missed_phases,
+        })))
     }
 
     /// Plans the transfers of the next phase, on another thread if that takes long.
@@ -309,46 +298,21 @@ impl RingFollower {
         }
     }
 
-    /// Switches to a ring, and begins the work of its phase.
-    pub(crate) fn apply(
-        &mut self,
-        ReadyPhase { rings, applied, transfers, has_missed_phases }: ReadyPhase,
-        reconciler: &mut Reconciler,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        let fingerprint_before = reconciler.known().ring_fingerprint();
-        self.is_refused = transfers.is_err();
-        let transfers = transfers.unwrap_or_else(|flaw| {
-            out.push(ControlEffect::LogRefusedPlan(rings.revision, flaw));
-            Vec::new()
-        });
-        let phase = rings.phase;
-        out.push(ControlEffect::LogRingPhase(phase, rings.revision));
-        if mem::take(&mut self.is_interrupted) || has_missed_phases {
-            reconciler.forget_fill();
-        }
-        self.former = FormerRing::after(self.former.take(), &rings, reconciler.known().me());
-        reconciler.apply_rings(applied, out)?;
+    /// Begins to wait for the work that still uses the previous ring.
+    pub(crate) fn begin_phase(&mut self) {
         self.barrier = Some(self.work.barrier(None));
         self.applied_at = self.clock.now();
-        if matches!(phase, RingPhase::Settled | RingPhase::Write | RingPhase::Fill) {
-            self.receivers.clear();
-        }
-        self.receivers.extend(reconciler.start_phase_work(phase, transfers, fingerprint_before));
-        if has_missed_phases {
-            reconciler.make_up_for_missed_phases(fingerprint_before);
-        }
-        Ok(())
     }
 
-    /// Continues the work of the present phase, and tells the coordinators how far it is.
-    pub(crate) fn advance(&mut self, reconciler: &mut Reconciler, out: &mut EffectQueue) {
+    /// Notices whether that work has ended.
+    pub(crate) fn check_barrier(&mut self) {
         self.barrier.take_if(Barrier::is_over);
-        if reconciler.recovery().is_due() {
-            reconciler.advance_epochs(out);
-        }
-        self.update_trust(reconciler.known());
-        self.answer_coordinators(reconciler, out);
+    }
+
+    /// Tells the coordinators how far this node is with the present phase.
+    pub(crate) fn advance(&mut self, state: ControlState<'_>, out: &mut EffectQueue) {
+        self.update_trust(state.known);
+        self.answer_coordinators(state, out);
     }
 
     fn update_trust(&mut self, known: &Knowledge) {
@@ -360,13 +324,13 @@ impl RingFollower {
         }
     }
 
-    fn answer_coordinators(&mut self, reconciler: &Reconciler, out: &mut EffectQueue) {
+    fn answer_coordinators(&mut self, state: ControlState<'_>, out: &mut EffectQueue) {
         if self.waiting_coordinators.is_empty() {
             return;
         }
-        let mine = reconciler.known().rings().map(RingState::version);
+        let mine = state.known.rings().map(RingState::version);
         let now = self.clock.now();
-        let is_finished = self.has_finished_phase(reconciler);
+        let is_finished = self.has_finished_phase(state);
         self.waiting_coordinators.retain(|_, waiting| {
             let is_current = Some(waiting.version) == mine;
             if !is_finished && (waiting.call.is_some() && now < waiting.asked_at + ANSWER_WAIT) {
@@ -390,40 +354,31 @@ impl RingFollower {
     }
 
     /// Whether this node has finished the work of the present phase.
-    pub(crate) fn has_finished_phase(&self, reconciler: &Reconciler) -> bool {
-        let known = reconciler.known();
+    pub(crate) fn has_finished_phase(&self, state: ControlState<'_>) -> bool {
+        let known = state.known;
         let Some(rings) = known.rings() else { return false };
         if self.pending.is_some() || self.barrier.is_some() {
             return false;
         }
         rings.phase.conditions().iter().all(|condition| match condition {
-            PhaseCondition::Purged => reconciler.is_purged(),
+            PhaseCondition::Purged => state.recovery.is_purged(),
             PhaseCondition::ParticipantsLive => {
                 rings.are_participants_live(known.info(), known.members())
             }
             PhaseCondition::AllServingKnown => {
                 rings.includes_all_serving(known.me(), known.members())
             }
-            PhaseCondition::Recovered => reconciler.takeover().has_recovered(Some(rings)),
-            PhaseCondition::Transferred => !self.is_refused && self.has_transferred(rings, known),
+            PhaseCondition::Recovered => state.takeover.has_recovered(Some(rings)),
+            PhaseCondition::Transferred => state.transfers.are_done(rings, known),
             PhaseCondition::CanExecute => {
                 self.can_execute_phase(rings, known)
-                    && (!rings.has(known.me()) || reconciler.are_epochs_ready())
+                    && (!rings.has(known.me())
+                        || state.recovery.has_applied_journals() && state.recovery.is_recorded())
             }
             PhaseCondition::Announced => {
                 !rings.is_new_owner(known.me()) || known.info().state != NodeState::Joining
             }
         })
-    }
-
-    /// Whether all nodes have received the slots that this node must transfer, or refuse them.
-    fn has_transferred(&self, rings: &RingState, known: &Knowledge) -> bool {
-        let stale = &self.repairs.stale;
-        // A node that was an owner before may become the primary of more slots, so it must not be
-        // stale either.
-        let lacks = |node: &Node| known.membership().is_live(node.id) && stale.has_missed(node.id);
-        self.receivers.iter().all(|&node| stale.is_synced(node))
-            && !rings.new.nodes().iter().any(lacks)
     }
 
     /// Whether this node could execute for its new slots at once. All others must be linked, and
@@ -436,7 +391,7 @@ impl RingFollower {
         if rings.is_new_owner(me) {
             return others.all(|participant| known.is_linked(participant.node))
                 && leases.holds_for_all(now)
-                && !known.has_unknown_owners();
+                && known.unknown_owners().is_empty();
         }
         others.all(|other| rings.had(other.node) || leases.holds_from(other.node, now))
     }

@@ -3,19 +3,19 @@
 //! The node only announces its fitness. Gossip reports a node that has withdrawn as down, and gives
 //! it a new generation when it returns. So failover and catch-up are those of a node that stalled.
 
+use crate::change::Change;
 use crate::decisions::symptoms::Symptoms;
 use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
-use crate::reconciler::Reconciler;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState, Quorum,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::SharedView;
-use ringcached_ring::{NodeId, RingError};
+use ringcached_ring::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,15 +66,14 @@ impl Withdrawal {
     /// controller has slept on purpose.
     pub(crate) fn check(
         &mut self,
-        reconciler: &mut Reconciler,
+        known: &Knowledge,
         slept: Duration,
         now: Timestamp,
         out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        let known = reconciler.known();
+    ) -> Vec<Change> {
         let is_ending = matches!(known.lifecycle(), Lifecycle::ShuttingDown | Lifecycle::Ended);
         if !self.symptoms.tick(slept, now) || is_ending {
-            return Ok(());
+            return Vec::new();
         }
         let was_out = self.is_out();
         let impairment = self.find_impairment(known, now, out);
@@ -82,12 +81,18 @@ impl Withdrawal {
         let cover = if was_out || impairment.is_some() { self.cover(known) } else { Cover::Full };
         let has_stepped_down = known.info().state == NodeState::Joining;
         self.judge.check(FitnessInput { impairment, cover, has_stepped_down }, now);
-        self.announce_fitness(reconciler, out)?;
-        match (was_out, self.is_out()) {
-            (false, true) => reconciler.transition(LifecycleInput::StepDown, out),
-            (true, false) => reconciler.transition(LifecycleInput::Rejoin, out),
-            _ => Ok(()),
+        let mut changes = Vec::new();
+        let fitness = self.judge.fitness();
+        if fitness != known.info().fitness {
+            out.push(ControlEffect::LogFitness(fitness));
+            changes.push(Change::Fitness(fitness));
         }
+        match (was_out, self.is_out()) {
+            (false, true) => changes.push(Change::Lifecycle(LifecycleInput::StepDown)),
+            (true, false) => changes.push(Change::Lifecycle(LifecycleInput::Rejoin)),
+            _ => {}
+        }
+        changes
     }
 
     fn find_impairment(
@@ -132,24 +137,6 @@ impl Withdrawal {
             && Quorum::of(fit.len(), rings.old.nodes().len()).is_at_least_half()
             && is_covered_by(&fit);
         if is_full { Cover::Full } else { Cover::Weak }
-    }
-
-    fn announce_fitness(
-        &self,
-        reconciler: &mut Reconciler,
-        out: &mut EffectQueue,
-    ) -> Result<(), RingError> {
-        let fitness = self.judge.fitness();
-        if fitness == reconciler.known().info().fitness {
-            return Ok(());
-        }
-        // Newer gossip would replace the state that the node is announcing by calls.
-        if let Lifecycle::Announcing(..) = reconciler.known().lifecycle() {
-            reconciler.transition(LifecycleInput::StepDown, out)?;
-        }
-        out.push(ControlEffect::LogFitness(fitness));
-        reconciler.announce_fitness(fitness, out);
-        Ok(())
     }
 }
 

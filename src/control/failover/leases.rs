@@ -194,13 +194,12 @@ impl PrimaryLeases {
         self.authority.leases().forget(node);
     }
 
-    /// Whether this node may take over the slots of all nodes that are down. Nodes for which
-    /// `had_slots` returns false do not matter.
+    /// The nodes that are down, and whose slots this node must not take over yet.
     ///
     /// Times are whole milliseconds, and those of two nodes do not begin together. So the last one
     /// of a lease has to pass too.
-    pub(crate) fn may_take_over(&self, now: Timestamp, had_slots: impl Fn(NodeId) -> bool) -> bool {
-        self.blocked.iter().all(|(&node, &until)| now > until || !had_slots(node))
+    pub(crate) fn holders(&self, now: Timestamp) -> impl Iterator<Item = NodeId> {
+        self.blocked.iter().filter(move |&(_, &until)| now <= until).map(|(&node, _)| node)
     }
 
     /// Renews the leases of all nodes in `live`, which are the other nodes that are alive, as far as
@@ -410,7 +409,7 @@ mod tests {
     fn a_new_process_outwaits_the_longest_lease_that_the_last_one_may_have_granted() {
         let (_, mut leases) = begin();
         leases.peer_down(OTHERS[0], s(0.5));
-        assert_eq!([5.0, 5.1].map(|at| leases.may_take_over(s(at), |_| true)), [false, true]);
+        assert_eq!([5.0, 5.1].map(|at| leases.holders(s(at)).next().is_none()), [false, true]);
     }
 
     #[test]
@@ -448,14 +447,14 @@ mod tests {
         leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
         leases.grant(OTHERS[0], TERM / 40, s(1.1), &mut EffectQueue::default());
         leases.peer_down(OTHERS[0], s(3.0));
-        assert!(!leases.may_take_over(s(4.9), |_| true));
-        assert!(leases.may_take_over(s(4.9), |node| node == OTHERS[1]), "the node had no slots");
-        assert!(!leases.may_take_over(s(5.0), |_| true), "its last millisecond");
-        assert!(leases.may_take_over(s(5.0).after_ms(1), |_| true));
+        assert!(leases.holders(s(4.9)).next().is_some());
+        assert!(leases.holders(s(4.9)).eq([OTHERS[0]]));
+        assert!(leases.holders(s(5.0)).next().is_some(), "its last millisecond");
+        assert!(leases.holders(s(5.0).after_ms(1)).next().is_none());
         // This node does not know which leases others have granted to the node.
         leases.peer_down(OTHERS[1], s(10.0));
-        assert!(!leases.may_take_over(s(13.9), |_| true));
-        assert!(leases.may_take_over(s(14.0).after_ms(1), |_| true));
+        assert!(leases.holders(s(13.9)).next().is_some());
+        assert!(leases.holders(s(14.0).after_ms(1)).next().is_none());
     }
 
     #[test]
@@ -464,9 +463,9 @@ mod tests {
         leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
         leases.grant(OTHERS[1], TERM, s(1.0), &mut EffectQueue::default());
         leases.peer_down(OTHERS[0], s(5.9));
-        assert!(leases.may_take_over(s(5.9), |_| true));
+        assert!(leases.holders(s(5.9)).next().is_none());
         leases.peer_down(OTHERS[1], s(6.0));
-        assert!(!leases.may_take_over(s(10.0), |_| true), "the node resumes within a term");
+        assert!(leases.holders(s(10.0)).next().is_some(), "the node resumes within a term");
     }
 
     #[test]
@@ -474,6 +473,6 @@ mod tests {
         let (_, mut leases) = begin();
         leases.grant(OTHERS[0], TERM, s(1.0), &mut EffectQueue::default());
         leases.forget_peer(OTHERS[0]);
-        assert!(leases.may_take_over(s(1.0), |_| true));
+        assert!(leases.holders(s(1.0)).next().is_none());
     }
 }

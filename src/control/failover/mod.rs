@@ -163,22 +163,22 @@ impl Takeover {
     pub(crate) fn advance(&mut self, rings: Option<&RingState>) -> bool {
         self.barriers.retain_mut(|barrier| !barrier.is_over());
         let has_readers = !self.held_back.is_idle() && !self.read_leases.is_empty();
-        if has_readers || !self.barriers.is_empty() || !self.have_leases_expired(rings) {
+        if has_readers || !self.barriers.is_empty() || !self.lease_holders(rings).is_empty() {
             return false;
         }
         self.held_back.release_slots();
         self.held_back.take_need_for_check()
     }
 
-    /// Whether all leases of the ring's down nodes have expired. Without a ring, any down node may
-    /// have been a primary.
-    pub(crate) fn have_leases_expired(&self, rings: Option<&RingState>) -> bool {
-        let is_member = |node| rings.is_none_or(|rings| rings.has(node));
-        self.leases.may_take_over(self.clock.now(), is_member)
+    /// The ring's nodes that are down, and whose leases have yet to expire. Without a ring, any down
+    /// node may have been a primary.
+    pub(crate) fn lease_holders(&self, rings: Option<&RingState>) -> Vec<NodeId> {
+        let is_member = |&node: &NodeId| rings.is_none_or(|rings| rings.has(node));
+        self.leases.holders(self.clock.now()).filter(is_member).collect()
     }
 
     /// Whether no node of a ring that is down can still execute, and its slots are taken over.
     pub(crate) fn has_recovered(&self, rings: Option<&RingState>) -> bool {
-        self.have_leases_expired(rings) && self.barriers.is_empty() && self.held_back.is_idle()
+        self.lease_holders(rings).is_empty() && self.barriers.is_empty() && self.held_back.is_idle()
     }
 }

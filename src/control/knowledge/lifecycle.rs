@@ -4,7 +4,6 @@
 //! and carries out the effects.
 
 use crate::draining::HandOverScope;
-use crate::messages::SyncedBy;
 use ringcached_cluster::{InfoVersion, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Stage;
@@ -57,19 +56,24 @@ pub(crate) struct Join {
     reannounce_wait_ms: u64,
 }
 
+/// The state of a node that has synced another one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SyncedBy {
+    /// The ring by which the receiver owns its slots; zero if it knows of none.
+    pub(crate) ring: u64,
+    /// The sequence number of the sender's own node info.
+    pub(crate) own_sequence: u64,
+    /// The nodes that the sender considers alive.
+    pub(crate) live: Vec<NodeId>,
+}
+
 /// An event in the life of a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LifecycleInput {
     /// A joining node has looked at its cluster, as it does at every tick.
     Joins {
-        /// The state that the ring has for this node: serving for an owner, and synced for a node
-        /// that becomes one. None if the node gets no slots yet.
+        /// The state that it is ready for: serving for an owner, and synced for a node that becomes one.
         goal: Option<NodeState>,
-        /// All nodes that must sync this one have done so.
-        is_synced: bool,
-        /// No other node can still execute for the slots. It matters only if the node has a goal and
-        /// is synced, or if the answers to its announcement are known.
-        is_safe: bool,
         /// Whether all peers have accepted the announcement. None while some have not answered.
         is_accepted: Option<bool>,
     },
@@ -137,8 +141,8 @@ impl Lifecycle {
             ),
             (state @ Self::Joining(_), Input::WorkEnded) => (state, &[Effect::Resume]),
 
-            (state @ Self::Announcing(..), Input::Joins { is_safe, is_accepted, .. })
-                if is_accepted.is_none_or(|by_all| by_all && !is_safe) =>
+            (state @ Self::Announcing(..), Input::Joins { goal, is_accepted })
+                if is_accepted.is_none_or(|by_all| by_all && goal.is_none()) =>
             {
                 (state, &[])
             }
@@ -149,7 +153,7 @@ impl Lifecycle {
             }
             (
                 Self::Joining(join) | Self::Announcing(join, _),
-                Input::Joins { goal: Some(goal), is_synced: true, is_safe: true, .. },
+                Input::Joins { goal: Some(goal), .. },
             ) => (Self::Announcing(join, goal), &[Effect::CallPeers]),
             // Some peers may already count on this node.
             (Self::Announcing(join, _), Input::Joins { .. } | Input::PhaseApplied { .. }) => {
@@ -187,6 +191,11 @@ impl Lifecycle {
             // A shutdown is announced like a join, but by calls.
             _ => NodeState::Joining,
         }
+    }
+
+    /// The state that the node is about to enter, if it has told its peers so.
+    pub(crate) fn announcing(&self) -> Option<NodeState> {
+        if let Self::Announcing(_, goal) = self { Some(*goal) } else { None }
     }
 
     /// The progress of the join, until the node serves.
@@ -304,7 +313,7 @@ mod tests {
 
     /// A tick of a node that owns slots, has all its data, and may execute for them.
     fn ready(is_accepted: Option<bool>) -> Input {
-        Input::Joins { goal: SERVES, is_synced: true, is_safe: true, is_accepted }
+        Input::Joins { goal: SERVES, is_accepted }
     }
 
     const SERVES: Option<NodeState> = Some(NodeState::Serving);
@@ -323,18 +332,15 @@ mod tests {
 
     #[test]
     fn a_joining_node_tells_its_peers_once_it_is_ready() {
-        let joins =
-            |goal, is_synced, is_safe| Input::Joins { goal, is_synced, is_safe, is_accepted: None };
+        let joins = |goal| Input::Joins { goal, is_accepted: None };
         let synced = Some(NodeState::Synced);
         let becomes_owner = Lifecycle::Announcing(join(1), NodeState::Synced);
         check(
             joining,
             [
-                (joins(SERVES, true, true), announcing(), &[Effect::CallPeers]),
-                (joins(synced, true, true), becomes_owner, &[Effect::CallPeers]),
-                (joins(None, true, true), joining(), &[]),
-                (joins(SERVES, false, true), joining(), &[]),
-                (joins(SERVES, true, false), joining(), &[]),
+                (joins(SERVES), announcing(), &[Effect::CallPeers]),
+                (joins(synced), becomes_owner, &[Effect::CallPeers]),
+                (joins(None), joining(), &[]),
                 (Input::WorkEnded, joining(), &[Effect::Resume]),
                 (Input::StepDown, joining(), &[]),
                 (Input::Rejoin, joining_again(), REJOINS),
@@ -344,12 +350,7 @@ mod tests {
 
     #[test]
     fn a_node_serves_once_all_peers_have_accepted_it() {
-        let joins = |is_synced, is_safe, is_accepted| Input::Joins {
-            goal: SERVES,
-            is_synced,
-            is_safe,
-            is_accepted: Some(is_accepted),
-        };
+        let unready = |is_accepted| Input::Joins { goal: None, is_accepted: Some(is_accepted) };
         let enters: &[Effect] = &[Effect::Adopt, Effect::Publish, Effect::TakeSlots];
         let phase = Input::PhaseApplied { phase: RingPhase::Settled, is_owner: true };
         check(
@@ -357,10 +358,9 @@ mod tests {
             [
                 (ready(None), announcing(), &[]),
                 (ready(Some(true)), Lifecycle::Serving, enters),
-                (joins(true, false, true), announcing(), &[]),
+                (unready(true), announcing(), &[]),
                 (ready(Some(false)), announcing(), &[Effect::CallPeers]),
-                (joins(false, true, false), joining(), &[Effect::Announce]),
-                (joins(true, false, false), joining(), &[Effect::Announce]),
+                (unready(false), joining(), &[Effect::Announce]),
                 (phase, joining(), &[Effect::Announce]),
                 (Input::StepDown, joining_again(), REJOINS),
             ],

@@ -1,16 +1,15 @@
 //! What this node knows of itself, the members and the ring, and what follows from the three
 //! together.
 //!
-//! Every part of the controller reads it, but only the [`Reconciler`](crate::reconciler::Reconciler)
+//! Every part of the controller reads it, but only the reconciler
 //! can change it. Nothing in here acts on what it knows.
 
 pub(crate) mod lifecycle;
 pub(crate) mod own_state;
 
+use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
-use crate::controller::ControllerConfig;
-use crate::messages::SyncedBy;
-use lifecycle::{Join, Lifecycle};
+use lifecycle::{Join, Lifecycle, SyncedBy};
 use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
@@ -23,7 +22,7 @@ use ringcached_recovery::Situation;
 use ringcached_ring::{Layout, NodeId, RingError};
 use ringcached_telemetry::Clock;
 use ringcached_wire::NodeGeneration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -370,34 +369,39 @@ impl Knowledge {
         others.all(|(_, member)| !member.is_live() || member.current_info().is_some())
     }
 
-    /// Whether there is a node whose info is missing, or that only peers have heard of. It may be
-    /// an owner with data that this node lacks. Soon it either sends its info or is down.
-    pub(crate) fn has_unknown_owners(&self) -> bool {
+    /// The nodes whose info is missing, or that only peers have heard of. They may be owners with data
+    /// that this node lacks. Soon each of them either sends its info or is down.
+    pub(crate) fn unknown_owners(&self) -> Vec<NodeId> {
         let membership = &self.membership;
-        let mut others = self.members().iter().filter(|&(node, _)| node != self.me());
         let reporters = self.lifecycle().join().into_iter().flat_map(Join::synced_by);
         let reporters = reporters.filter(|&(&reporter, _)| membership.is_live(reporter));
         let may_answer = self.may_hear_from_lost_nodes()
             && !reporters.clone().any(|(&reporter, _)| membership.can_execute(reporter));
-        let mut reported = reporters.flat_map(|(_, by)| &by.live);
-        // A node outside the ring has no data.
-        let matters = |node: NodeId| self.rings().is_none_or(|rings| rings.has(node));
-        others.any(|(node, member)| {
-            let is_unknown = if member.is_live() {
+        let is_unknown = |&(node, member): &(NodeId, &Member)| {
+            if member.is_live() {
                 member.current_info().is_none()
             } else {
                 may_answer && !member.is_down_for_good() && !membership.has_exited(node)
-            };
-            is_unknown && matters(node)
-        }) || reported.any(|&node| {
-            let is_down = self.members().find(node).is_some_and(Member::is_down_for_good);
-            node != self.me() && !membership.is_live(node) && !is_down && matters(node)
-        })
+            }
+        };
+        let is_unmet = |&node: &NodeId| {
+            !self
+                .members()
+                .find(node)
+                .is_some_and(|member| member.is_live() || member.is_down_for_good())
+        };
+        let reported = reporters.flat_map(|(_, by)| &by.live).copied().filter(is_unmet);
+        let unknown =
+            self.members().iter().filter(is_unknown).map(|(node, _)| node).chain(reported);
+        // A node outside the ring has no data.
+        let matters =
+            |&node: &NodeId| node != self.me() && self.rings().is_none_or(|rings| rings.has(node));
+        unknown.filter(matters).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Whether nodes that this one considered down during a partition still have time to answer. A
     /// serving peer would know which of them are live.
-    pub(crate) fn may_hear_from_lost_nodes(&self) -> bool {
+    fn may_hear_from_lost_nodes(&self) -> bool {
         let join = self.lifecycle().join();
         join.is_some_and(|join| self.clock.now() < join.since() + self.detection_time)
     }

@@ -4,16 +4,15 @@ use super::Reconciler;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::transmit::{ControlCall, ControlNotice, Transmit};
 use ringcached_protocol::item::Version;
-use ringcached_recovery::epochs::{EpochReport, encode_epochs};
+use ringcached_recovery::epochs::encode_epochs;
 use ringcached_recovery::{Recovery, RecoveryCommand, Situation};
 use ringcached_replication::JournalWait;
-use ringcached_wire::NodeGeneration;
 
 type Command = RecoveryCommand<JournalWait>;
 
 impl Reconciler {
     /// Brings the epochs and the store in line with all inputs so far.
-    pub(crate) fn advance_epochs(&mut self, out: &mut EffectQueue) {
+    pub(crate) fn advance_recovery(&mut self, out: &mut EffectQueue) {
         self.recover(out, Recovery::advance);
         if !self.trust.is_bridge() {
             self.repairs.stale.release_withheld();
@@ -22,15 +21,6 @@ impl Reconciler {
         if quorum != self.view.write_quorum() {
             self.view.update_write_quorum(quorum, &self.known, out);
         }
-    }
-
-    pub(crate) fn handle_epoch_report(
-        &mut self,
-        from: NodeGeneration,
-        report: EpochReport,
-        out: &mut EffectQueue,
-    ) {
-        self.recover(out, |recovery, _| recovery.handle_report(from.node, from.generation, report));
     }
 
     /// How many nodes have to serve for this one to take writes.

@@ -1,10 +1,10 @@
 //! What the controller shows to operators and clients, through the node's other threads: the
 //! members, the nodes it waits for, and where clients may connect.
 
+use crate::change::JoinWait;
 use crate::departures::Departures;
 use crate::discovery::DiscoveryScope;
 use crate::knowledge::Knowledge;
-use crate::knowledge::lifecycle::Lifecycle;
 use crate::roster::ClientRoster;
 use ringcached_calls::{ClusterOverview, OverviewCell};
 use ringcached_cluster::{
@@ -26,6 +26,7 @@ pub(crate) struct StatusBoard {
     discovery: DiscoveryScope,
     /// The nodes that a ring change has waited for too long. Only the coordinator knows them.
     overdue_nodes: Vec<NodeId>,
+    join_wait: Option<JoinWait>,
     /// Why this process must end, as a sentence for operators.
     end_reason: Option<Box<str>>,
 }
@@ -45,13 +46,21 @@ impl StatusBoard {
             cluster_clock: cluster_clock.clone(),
             discovery,
             overdue_nodes: Vec::new(),
+            join_wait: None,
             end_reason: None,
         }
     }
 
-    /// Returns whether the nodes differ from those before. The next overview shows them.
-    pub(crate) fn set_overdue_nodes(&mut self, nodes: Vec<NodeId>) -> bool {
-        mem::replace(&mut self.overdue_nodes, nodes) != self.overdue_nodes
+    pub(crate) fn set_overdue_nodes(&mut self, nodes: Vec<NodeId>, known: &Knowledge) {
+        if mem::replace(&mut self.overdue_nodes, nodes) != self.overdue_nodes {
+            self.publish_overview(known);
+        }
+    }
+
+    pub(crate) fn set_join_wait(&mut self, wait: Option<JoinWait>, known: &Knowledge) {
+        if mem::replace(&mut self.join_wait, wait) != self.join_wait {
+            self.publish_overview(known);
+        }
     }
 
     pub(crate) fn publish_end_reason(&mut self, reason: Option<Box<str>>, known: &Knowledge) {
@@ -64,6 +73,8 @@ impl StatusBoard {
     }
 
     pub(crate) fn publish_overview(&self, known: &Knowledge) {
+        let names = |nodes: &[NodeId]| nodes.iter().map(|&node| known.name(node)).collect();
+        let wait = if known.info().state == NodeState::Joining { &self.join_wait } else { &None };
         let overview = ClusterOverview {
             info: Some(known.info().clone()),
             members: known.members().clone(),
@@ -71,10 +82,11 @@ impl StatusBoard {
             revision: known.rings().map(|rings| rings.revision),
             settings: known.rings().map(RingState::settings),
             is_in_minority: !known.has_majority(Member::is_live),
-            waits_for: waits_for(known),
+            wait_reason: wait.as_ref().map(|wait| wait.reason),
+            waits_for: wait.as_ref().map(|wait| names(&wait.nodes)).unwrap_or_default(),
             join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),
-            phase_waits_for: self.overdue_nodes.iter().map(|&node| known.name(node)).collect(),
+            phase_waits_for: names(&self.overdue_nodes),
         };
         self.overviews.set(overview);
     }
@@ -132,29 +144,6 @@ impl StatusBoard {
             _ => {}
         }
     }
-}
-
-/// The names of the nodes that this one waits for before it serves.
-pub(crate) fn waits_for(known: &Knowledge) -> Vec<Box<str>> {
-    if known.info().state != NodeState::Joining {
-        return Vec::new();
-    }
-    let membership = known.membership();
-    let is_about_to_serve = matches!(known.lifecycle(), Lifecycle::Announcing(..));
-    let is_awaited = |&node: &NodeId| match known.rings() {
-        _ if is_about_to_serve => true,
-        None => known.synced_by(node).is_none() || membership.can_execute(node),
-        // The coordinator decides when this node gets slots.
-        Some(rings) if !rings.is_on_read_ring(known.me()) => rings.coordinator == node,
-        Some(rings) => rings.has(node) && !known.is_synced_by(node),
-    };
-    let mut awaited = membership.live_others();
-    awaited.retain(is_awaited);
-    if !membership.has_serving_peer() {
-        awaited.extend(membership.live_incompatible());
-    }
-    let infos = awaited.into_iter().filter_map(|node| known.members().current_info(node));
-    infos.map(|info| info.name.clone()).collect()
 }
 
 /// The reasons why this node cannot join.

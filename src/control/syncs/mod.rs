@@ -1,6 +1,7 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
 mod digests;
+pub(crate) mod ring_transfers;
 pub(crate) mod slot_sync;
 
 use crate::effects::EffectQueue;
@@ -136,9 +137,11 @@ impl PeerSyncs {
         self.sync.catch_up(node, self.router.slots_kept_with(node));
     }
 
-    /// Sends a node these slots, as far as they differ.
-    pub(crate) fn transfer(&mut self, node: NodeId, slots: Vec<u32>) {
-        self.sync.schedule_sync(node, slots);
+    /// Sends each node these slots, as far as they differ.
+    pub(crate) fn transfer(&mut self, transfers: Vec<(NodeId, Vec<u32>)>) {
+        for (node, slots) in transfers {
+            self.sync.schedule_sync(node, slots);
+        }
     }
 
     pub(crate) fn handle_member_change(&mut self, change: &MemberChange, known: &Knowledge) {

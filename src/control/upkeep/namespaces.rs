@@ -1,9 +1,10 @@
 //! Gets the namespaces that the ring names, and keeps the store and the replicas in line
 //! with the copies that they ask for.
 
+use crate::change::Change;
 use crate::effects::EffectQueue;
+use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::Lifecycle;
-use crate::reconciler::Reconciler;
 use crate::transmit::ControlNotice;
 use ringcached_cluster::Primaries;
 use ringcached_namespace::NamespaceTable;
@@ -50,13 +51,13 @@ impl NamespaceWatch {
 
     pub(crate) fn advance(
         &mut self,
-        reconciler: &mut Reconciler,
+        known: &Knowledge,
         others: &[NodeId],
         now: Timestamp,
         out: &mut EffectQueue,
-    ) {
+    ) -> Vec<Change> {
         let me = self.me;
-        if let Some(wanted) = reconciler.known().rings().map(|rings| rings.settings().namespaces)
+        if let Some(wanted) = known.rings().map(|rings| rings.settings().namespaces)
             && !self.namespaces.follow(&self.store, wanted)
             && now >= self.next_request_at
         {
@@ -72,14 +73,16 @@ impl NamespaceWatch {
             self.store.replica().set_replica_slots(slots.unwrap_or_default());
             self.roles_from = roles_from;
         }
+        let mut changes = Vec::new();
         if !Arc::ptr_eq(&table, &self.table) && table.adds_copies_to(&self.table) {
-            reconciler.transfer(Primaries::of(view).replicas(me));
+            changes.push(Change::Transfer(Primaries::of(view).replicas(me).into_iter().collect()));
             // A primary that has heard of the change first was told that its items aren't wanted here.
             // A node that is still catching up leaves them to anti-entropy, or it would serve later.
-            if *reconciler.known().lifecycle() == Lifecycle::Serving {
-                reconciler.ask_for_resyncs();
+            if *known.lifecycle() == Lifecycle::Serving {
+                changes.push(Change::AskForResyncs);
             }
         }
         self.table = table;
+        changes
     }
 }

@@ -138,6 +138,8 @@ fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
         nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
         join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
+        wait_reason: overview.wait_reason.map(Into::into),
+        waits_for: overview.waits_for.iter().map(ToString::to_string).collect(),
         refuses_writes: statistics.authority.lacks_write_quorum(),
         progress_steps: progress_steps(statistics),
         transfers_paused: statistics.repairs.transfers.is_paused(),

@@ -414,17 +414,7 @@ impl Epochs {
                 self.try_to_leave_quarantine(now);
             }
             self.forget_lost_peers();
-            let is_left_out = |epoch: &Epoch| {
-                let is_harmless = self
-                    .contacts
-                    .get(&epoch.id.writer.node)
-                    .is_some_and(|writer| !writer.facts.executes && !writer.facts.is_awaited);
-                epoch.state == EpochState::Open
-                    && epoch.may_have_writes()
-                    && epoch.was_missed_by(&self.processes)
-                    && !is_harmless
-            };
-            self.is_informed = has_heard_all && !self.log.last_of_each().any(is_left_out);
+            self.is_informed = has_heard_all && self.writers_without_me().next().is_none();
             let is_active = self.own_epoch().is_some_and(|own| self.is_known_to_present(own))
                 && self.has_told_all();
             if let Some(own) = &mut self.own {
@@ -488,6 +478,32 @@ impl Epochs {
     #[must_use]
     pub fn is_informed(&self) -> bool {
         self.is_informed
+    }
+
+    /// The live nodes with which this one has yet to exchange records, or that write without it.
+    #[must_use]
+    pub fn pending_peers(&self) -> Vec<NodeId> {
+        let writers: Vec<NodeId> = self.writers_without_me().collect();
+        let is_pending = |(node, contact): &(&NodeId, &Contact)| {
+            writers.contains(node)
+                || contact.facts.is_awaited
+                    && (contact.answer_after(self.me, self.quarantined_at_sequence).is_none()
+                        || contact.is_ahead_of(&self.log)
+                        || self.own_epoch().is_some_and(|own| !contact.has(own)))
+        };
+        self.contacts.iter().filter(is_pending).map(|(&node, _)| node).collect()
+    }
+
+    /// The nodes that may be writing in an open epoch from which this one is absent.
+    fn writers_without_me(&self) -> impl Iterator<Item = NodeId> {
+        let leaves_me_out = |epoch: &&Epoch| {
+            let writer = self.contacts.get(&epoch.id.writer.node);
+            epoch.state == EpochState::Open
+                && epoch.may_have_writes()
+                && epoch.was_missed_by(&self.processes)
+                && writer.is_none_or(|writer| writer.facts.executes || writer.facts.is_awaited)
+        };
+        self.log.last_of_each().filter(leaves_me_out).map(|epoch| epoch.id.writer.node)
     }
 
     /// The process of a live node, once it has reported.

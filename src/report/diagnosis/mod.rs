@@ -46,6 +46,7 @@ impl ClusterReport {
         let mut problems = self.diagnose_members();
         problems.extend(self.refusals_to_serve());
         problems.extend(self.ring.iter().flat_map(|ring| self.ring_problems(ring)));
+        problems.extend(self.unmet_conditions());
         problems.extend(self.hidden_items());
         problems.extend(self.dropped_items());
         problems.extend(self.namespace_problems());
@@ -123,6 +124,25 @@ impl ClusterReport {
             problems.push(Problem::critical(message).about(&read_only));
         }
         problems
+    }
+
+    /// Why nodes that are joining do not serve yet.
+    fn unmet_conditions(&self) -> impl Iterator<Item = Problem> {
+        let mut waiting: BTreeMap<(&str, &[String]), Vec<&str>> = BTreeMap::new();
+        for (name, report) in self.reports().filter(|(_, report)| report.join_troubles.is_empty()) {
+            if let Some(reason) = &report.wait_reason {
+                waiting.entry((reason, &report.waits_for)).or_default().push(name);
+            }
+        }
+        waiting.into_iter().map(|((reason, others), names)| {
+            let waits =
+                agreeing(&names, "does not serve yet: it waits", "do not serve yet: each waits");
+            let others: Vec<&str> = others.iter().map(String::as_str).collect();
+            let rest =
+                if others.is_empty() { String::new() } else { format!(" ({})", listed(&others)) };
+            let message = format!("{} {waits} {reason}{rest}", listed(&names));
+            Problem::notice(message).about(&names)
+        })
     }
 
     fn ring_problems(&self, ring: &RingReport) -> Vec<Problem> {

@@ -1,0 +1,33 @@
+//! The options of the controller.
+
+use crate::discovery::DiscoveryScope;
+use ringcached_cluster::Seeds;
+use ringcached_ring::{Layout, Ring};
+use std::time::Duration;
+
+/// How a [`Controller`](crate::Controller) takes part in its cluster.
+#[derive(Clone, Debug)]
+pub struct ControllerConfig {
+    /// The cluster's layout, equal on all nodes.
+    pub layout: Layout,
+    /// The ring of the warm file, which has the slots of that layout. The caller also puts its fingerprint
+    /// into [`NodeInfo::saved_ring`](ringcached_cluster::NodeInfo::saved_ring).
+    pub saved_ring: Option<Ring>,
+    /// How long a node may be down before its slots get new owners.
+    pub grace: Duration,
+    /// The nodes to join. This node bootstraps no cluster without them.
+    pub seeds: Seeds,
+    /// How long a node waits before it bootstraps a cluster, if it has met all its seeds and none
+    /// of them serves.
+    pub bootstrap_wait_all_met: Duration,
+    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
+    pub bootstrap_wait_most_met: Duration,
+    /// How often nodes that went down are contacted again.
+    pub rediscovery_period: Duration,
+    /// How long the failure detector usually takes to report a dead node as down.
+    pub detection_time: Duration,
+    /// Which nodes `config get cluster` lists.
+    pub discovery: DiscoveryScope,
+    /// The least number of serving nodes that this one must see to accept writes.
+    pub min_nodes_for_writes: usize,
+}

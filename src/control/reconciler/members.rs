@@ -1,0 +1,186 @@
+//! The consequences of a change among the members.
+
+use super::Reconciler;
+use crate::effects::{ControlEffect, EffectQueue};
+use crate::knowledge::Knowledge;
+use ringcached_cluster::{
+    Cause, Incompatibility, LivenessNotice, Member, MemberChange, MemberChangeKind, MemberEvent,
+};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::NodeGeneration;
+use ringcached_wire::gossip::Identity;
+
+impl Reconciler {
+    /// Tells the store and the operator of the slots that have no live owner in the published view.
+    fn report_lost_slots(&self, out: &mut EffectQueue) {
+        let now = self.clock.now();
+        let lost: Vec<u32> = self.router.view(|view| view.slots_without_live_owner().collect());
+        if !lost.is_empty() {
+            let percent = (lost.len() * 100).div_ceil(self.store.replica().slots() as usize);
+            out.push(ControlEffect::LogLostKeys(percent));
+            self.store.replica().mark_slots_lost(lost.into_iter(), now);
+        }
+    }
+
+    pub(crate) fn apply_event(
+        &mut self,
+        event: &MemberEvent,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let changes = self.known.membership_mut().apply(event, now);
+        self.apply_member_changes(changes, out)
+    }
+
+    /// Declares a node down here and in gossip, without waiting for the failure detector.
+    pub(crate) fn declare_down(
+        &mut self,
+        peer: NodeGeneration,
+        cause: Cause,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let NodeGeneration { node, generation } = peer;
+        let notice = LivenessNotice { node, generation, incarnation: 0, cause };
+        self.apply_event(&MemberEvent::Down(notice), now, out)?;
+        out.push(ControlEffect::DeclareDown(peer));
+        Ok(())
+    }
+
+    /// Forgets the nodes that have been down for longer than the grace period.
+    pub(crate) fn forget_members(
+        &mut self,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let changes = self.known.membership_mut().forget_expired(now);
+        self.apply_member_changes(changes, out)
+    }
+
+    fn apply_member_changes(
+        &mut self,
+        changes: Vec<MemberChange>,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let lost = changes.iter().filter(|change| change.what == MemberChangeKind::Down);
+        let lost: Vec<(NodeId, Cause)> = lost.map(|change| (change.node, change.cause)).collect();
+        self.takeover.hold_back_failed(&changes);
+        let only_suspicions = changes.iter().all(|change| {
+            matches!(change.what, MemberChangeKind::Suspected | MemberChangeKind::Cleared)
+        });
+        for change in changes {
+            self.apply_member_change(change, out);
+        }
+        if only_suspicions {
+            self.view.publish_suspicions(&self.known, out);
+            self.publish_overview();
+            return Ok(());
+        }
+        self.publish(out)?;
+        if !lost.is_empty() {
+            self.report_lost_slots(out);
+        }
+        for (node, cause) in lost {
+            if cause == Cause::NoAnswer && self.known.is_outnumbered() {
+                // Most have come from the other side, which would lose their keys at the heal.
+                ringcached_replication::fail_waiting_writes(&self.peers, node);
+            }
+            self.takeover.cut_off(node);
+        }
+        self.takeover.advance_read_leases(self.clock.now(), out);
+        Ok(())
+    }
+
+    fn apply_member_change(&mut self, change: MemberChange, out: &mut EffectQueue) {
+        let node = change.node;
+        self.status.record_departure(&change, &self.known);
+        self.takeover.handle_member_change(&change, &self.known);
+        // The coordinator may not have noticed the absence.
+        if matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)
+            && self.known.is_on_ring(node)
+        {
+            self.transfers.forget_fill();
+        }
+        match change.what {
+            MemberChangeKind::Down => {
+                if let Some(info) =
+                    self.known.members().find(node).and_then(|member| member.info.as_ref())
+                {
+                    let identity = Identity::new(node, info.generation, info.peer);
+                    self.rediscovery.lost(identity, self.clock.now());
+                }
+            }
+            MemberChangeKind::Forgotten => {
+                self.known.membership_mut().forget(node);
+                self.peers.forget(node);
+                self.repairs.stale.forget(node);
+                out.push(ControlEffect::Forget(node));
+            }
+            MemberChangeKind::Returned | MemberChangeKind::Found => {
+                self.rediscovery.found(node);
+                self.recovery
+                    .mark_absent(node, &self.known.situation(self.authority.lacks_write_quorum()));
+                // A node that was down may have kept links, which cannot outlive its generation. If
+                // the next view counted on them, the writes with copies on them would fail.
+                if let Some(peer) = self.peers.get(node) {
+                    peer.end_links_before(change.generation);
+                }
+                // A node may have synced this one before gossip reported it for the first time.
+                if change.what == MemberChangeKind::Returned
+                    && let Some(join) = self.known.own_mut().join_mut()
+                {
+                    join.forget_sync(node);
+                }
+                open_link(node, &self.known, out);
+            }
+            MemberChangeKind::InfoChanged => open_link(node, &self.known, out),
+            MemberChangeKind::Suspected | MemberChangeKind::Cleared => {}
+        }
+        self.syncs.handle_member_change(&change, &self.known);
+        out.push(ControlEffect::LogMember(change, self.known.name(node)));
+    }
+
+    /// Leaves a node out of the view. Returns false if it was known to be incompatible.
+    pub(crate) fn exclude(
+        &mut self,
+        peer: NodeGeneration,
+        why: Incompatibility,
+        out: &mut EffectQueue,
+    ) -> Result<bool, RingError> {
+        let is_new = self.known.membership_mut().mark_incompatible(peer.node, peer.generation, why);
+        if is_new {
+            self.publish(out)?;
+            self.repairs.stale.forget(peer.node);
+        }
+        Ok(is_new)
+    }
+
+    /// Records that a node shuts down. The next view sends it no more copies.
+    pub(crate) fn mark_shutting_down(&mut self, peer: NodeGeneration) {
+        self.known.membership_mut().mark_shutting_down(peer.node, peer.generation);
+    }
+
+    /// Greets the nodes that went down, if that is due. `live` counts the other live nodes.
+    pub(crate) fn greet_lost_nodes(&mut self, live: usize, now: Timestamp, out: &mut EffectQueue) {
+        for lost in self.rediscovery.due(self.known.me(), live, now) {
+            out.push(ControlEffect::Greet(lost));
+        }
+    }
+
+    /// Call it when a node has a new link. Messages may have been lost with the previous one.
+    pub(crate) fn handle_linked(&mut self, node: NodeId) {
+        self.recovery.handle_linked(node);
+        self.syncs.ensure_sync_if_joining(node, &self.known);
+    }
+}
+
+fn open_link(node: NodeId, known: &Knowledge, out: &mut EffectQueue) {
+    let member = known.members().find(node).filter(|member| member.is_live());
+    let Some(info) = member.and_then(Member::current_info) else { return };
+    let address = info.call_address();
+    out.push(ControlEffect::Link { node, address, generation: info.generation });
+}

@@ -1,0 +1,120 @@
+//! The consequences of a change in this node's own state.
+
+use super::Reconciler;
+use crate::effects::EffectQueue;
+use crate::knowledge::lifecycle::{LifecycleEffect, LifecycleInput};
+use crate::transmit::ControlCall;
+use ringcached_cluster::{Fitness, HeldSecrets, SecretId};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::Barrier;
+use ringcached_ring::RingError;
+
+impl Reconciler {
+    /// Lets the lifecycle react to an input, and carries out the effects.
+    pub(super) fn transition(
+        &mut self,
+        input: LifecycleInput,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        let effects = self.known.own_mut().advance(input, self.clock.now());
+        // A view that cannot be published must not stop the transition halfway.
+        let results = effects.iter().map(|&effect| self.carry_out(effect, out));
+        results.reduce(Result::and).unwrap_or(Ok(()))
+    }
+
+    fn carry_out(
+        &mut self,
+        effect: LifecycleEffect,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        match effect {
+            LifecycleEffect::StopExecuting => {
+                self.authority.step_down();
+                self.transfers.forget_fill();
+                self.stop_writing();
+                self.begun_work = Some(self.work.barrier(None));
+            }
+            LifecycleEffect::Resume => self.authority.resume(),
+            LifecycleEffect::Announce => self.known.own_mut().gossip_state(out),
+            LifecycleEffect::CallPeers => {
+                self.recovery.forget_resyncs();
+                let now = self.clock.now();
+                let peers = self.known.peers_to_call(now);
+                self.known.own_mut().call_peers(peers, &self.store, now, out);
+            }
+            LifecycleEffect::Adopt => self.known.own_mut().adopt_announcement(out),
+            LifecycleEffect::Publish => return self.publish(out),
+            LifecycleEffect::SyncPeers => self.syncs.sync_all(&self.known),
+            LifecycleEffect::TakeSlots => {
+                // One owner may have given this node the last write of a failed primary, which the
+                // others lack. If that owner is giving up the slot, only this node can pass it on.
+                if self.router.copies_per_key() > 2 {
+                    self.syncs.check_soon();
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues a step-down, a join or a shutdown once the work that was begun has ended.
+    pub(crate) fn check_begun_work(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
+        match self.begun_work.take_if(Barrier::is_over) {
+            Some(_) => self.transition(LifecycleInput::WorkEnded, out),
+            None => Ok(()),
+        }
+    }
+
+    /// Joins again, because others have continued without this node. It serves again once the nodes
+    /// that it considered down answer, or are found to be down once more.
+    pub(crate) fn rejoin_after_partition(
+        &mut self,
+        generation: u64,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        self.known.own_mut().set_generation(generation);
+        self.known.membership_mut().make_down_refutable();
+        // The nodes that continued must receive the writes that this node accepted.
+        self.syncs.forget_begun();
+        self.transition(LifecycleInput::Rejoin, out)
+    }
+
+    pub(super) fn announce_fitness(
+        &mut self,
+        fitness: Fitness,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        // Newer gossip would replace the state that the node is announcing by calls.
+        if self.known.lifecycle().announcing().is_some() {
+            self.transition(LifecycleInput::StepDown, out)?;
+        }
+        self.known.own_mut().gossip_fitness(fitness, out);
+        self.publish_overview();
+        Ok(())
+    }
+
+    /// Tells the other nodes which secrets and settings this one has in its files.
+    pub(crate) fn announce_configuration(
+        &mut self,
+        secrets: HeldSecrets<SecretId>,
+        out: &mut EffectQueue,
+    ) {
+        let settings = self.configuration.configured_settings();
+        if self.known.own_mut().gossip_configuration(secrets, settings, out) {
+            self.publish_overview();
+        }
+    }
+
+    /// Tells the other nodes of the latest flush.
+    pub(crate) fn announce_flush_floor(&mut self, now: Timestamp, out: &mut EffectQueue) {
+        let floor = self.store.flushes().flush_floor(now);
+        if !self.known.own_mut().gossip_flush_floor(floor, out) {
+            return;
+        }
+        if let Some(floors) = self.flushes.take_announcement(floor) {
+            let flush = ControlCall::Flush(floors);
+            // The flush was scheduled, so no client waits for the answers.
+            out.call(self.known.membership().live_others(), flush, now);
+        }
+        self.publish_overview();
+    }
+}
