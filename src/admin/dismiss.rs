@@ -1,4 +1,4 @@
-//! The endpoint that dismisses a dead node, so that the cluster no longer misses it.
+//! The endpoint that dismisses a node that is gone for good.
 
 use super::caller::Caller;
 use super::{AdminState, answer};
@@ -6,7 +6,6 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use ringcached_report::MemberReport;
 use serde::Serialize;
 
 #[derive(Serialize)]
@@ -14,28 +13,28 @@ use serde::Serialize;
 pub(super) struct Dismissal {
     /// The name of the node that was dismissed.
     name: String,
-    /// Whether the node still owns keys. It is then listed until the grace period is over.
+    /// Whether the node still owns keys. It is then listed until they have new owners.
     owns_keys: bool,
 }
 
-/// Stops listing a node that died and will not return. All other nodes follow within seconds.
+/// Ends every wait for a node that is down and will not return. Keys whose last write only that node knows of
+/// may have older values afterwards.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/v1/members/{name}/dismiss",
     params(("name" = String, Path, description = "The node's name, percent-encoded")),
-    responses((status = 200, body = Dismissal), (status = 409, description = "No dead node has this name"))
+    responses((status = 200, body = Dismissal), (status = 409, description = "No node with this name is down"))
 ))]
 pub(super) async fn dismiss(
     State(state): State<AdminState>,
     Extension(by): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Response {
-    // A node that started after the death learns of it from the reports of the others.
+    // The reports of the others may name nodes that this one has never met.
     let report = state.cluster_report().await;
-    if !state.status.dismiss(&name, &by) {
-        return answer::refusal(StatusCode::CONFLICT, "no dead node has this name");
-    }
-    let is_owner = |member: &MemberReport| member.display_name() == name && !member.is_removed();
-    let owns_keys = report.members.iter().any(is_owner);
-    answer::json(StatusCode::OK, &Dismissal { name, owns_keys })
+    let member = report.members.iter().find(|member| member.display_name() == name);
+    let Some(member) = member.filter(|member| state.status.dismiss(member, &by)) else {
+        return answer::refusal(StatusCode::CONFLICT, "no node with this name is down");
+    };
+    answer::json(StatusCode::OK, &Dismissal { owns_keys: !member.is_removed(), name })
 }

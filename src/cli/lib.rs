@@ -66,7 +66,10 @@ enum CliCommand {
     /// Remove a node for good: it hands its keys to the others and stops. To restart a node, send
     /// it SIGTERM instead
     Drain(operator::DrainArgs),
-    /// Stop listing a dead node that will not return
+    /// Stop waiting for a node that is gone for good
+    ///
+    /// Its keys get new owners at once, hidden items are served again, and writes are accepted. If the node
+    /// took writes that no other one knows of, their keys may have older values afterwards.
     Dismiss(operator::DismissArgs),
     /// Make a node reload its config file, secret and certificates, like SIGHUP
     Reload(operator::ReloadArgs),

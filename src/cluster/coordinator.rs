@@ -3,7 +3,7 @@
 
 use super::{Liveness, Members, NodeInfo, NodeState, RingPhase, RingState};
 use ringcached_ring::{Node, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The node that leads ring changes, of live nodes with these infos: the one that has served
 /// longest. A joining node leads only if no node serves. It must have served before, or know the
@@ -33,6 +33,8 @@ pub struct OwnerInput<'a> {
     pub members: &'a Members,
     /// As in [`CoordinatorInput::live`](super::CoordinatorInput::live).
     pub live: &'a BTreeMap<NodeId, (u64, bool)>,
+    /// The nodes that are gone for good.
+    pub dismissed: &'a BTreeSet<NodeId>,
     /// The node started less than a grace period ago.
     pub started_lately: bool,
     /// An owner is still on the ring, a whole grace period after its own has ended.
@@ -113,10 +115,11 @@ impl RingState {
         let joining = joining.chain(added).map(NodeInfo::ring_node);
         // A node that started after another one went down does not know since when it is down.
         // So it waits for a full grace period before that node loses its slots.
-        let keeps_forgotten = input.started_lately || self.removal_waits(input);
+        let has_grace = |node| input.started_lately && !input.dismissed.contains(&node);
+        let removal_waits = self.removal_waits(input);
         let staying = |node: &Node| match members.find(node.id) {
             _ if node.id == input.me.node => unless_leaving(input.me),
-            None => keeps_forgotten.then_some(*node),
+            None => (has_grace(node.id) || removal_waits).then_some(*node),
             Some(member) if !member.is_compatible() => None,
             Some(member) => member.info.as_ref().map_or(Some(*node), unless_leaving),
         };

@@ -237,13 +237,17 @@ impl Members {
         .collect()
     }
 
-    /// Drops members that have been down for longer than `grace`.
-    pub fn forget(&mut self, now: Duration, grace: Duration) -> Vec<MemberChange> {
-        let long_down = |member: &Member| match member.liveness {
-            Liveness::Down { since } => now.saturating_sub(since) > grace,
+    /// Drops members that have been down for longer than their `grace`.
+    pub fn forget(
+        &mut self,
+        now: Duration,
+        grace: impl Fn(NodeId) -> Duration,
+    ) -> Vec<MemberChange> {
+        let long_down = |node, member: &Member| match member.liveness {
+            Liveness::Down { since } => now.saturating_sub(since) > grace(node),
             Liveness::Alive | Liveness::Suspect => false,
         };
-        let forgotten = self.all.iter().filter(|(_, member)| long_down(member));
+        let forgotten = self.all.iter().filter(|&(&node, member)| long_down(node, member));
         let changes: Vec<MemberChange> = forgotten
             .map(|(&node, member)| MemberChange {
                 node,
@@ -252,7 +256,7 @@ impl Members {
                 cause: Cause::NoAnswer,
             })
             .collect();
-        self.all.retain(|_, member| !long_down(member));
+        self.all.retain(|&node, member| !long_down(node, member));
         changes
     }
 
@@ -465,8 +469,8 @@ pub(super) mod tests {
         let mut members = Members::new();
         members.apply(&MemberEvent::Down(notice(1, 5, 0)), NOW);
         members.apply(&MemberEvent::Alive(notice(2, 5, 0)), NOW);
-        assert!(members.forget(2 * NOW, NOW).is_empty());
-        let forgotten = members.forget(2 * NOW + Duration::from_millis(1), NOW);
+        assert!(members.forget(2 * NOW, |_| NOW).is_empty());
+        let forgotten = members.forget(2 * NOW + Duration::from_millis(1), |_| NOW);
         assert_eq!(forgotten.len(), 1);
         assert_eq!(
             (forgotten[0].node, forgotten[0].what),

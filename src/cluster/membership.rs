@@ -21,6 +21,7 @@ pub struct Membership {
     shut_down: BTreeMap<NodeId, u64>,
     /// Nodes that are down, and whose processes this node has seen end.
     exited: BTreeSet<NodeId>,
+    dismissed: BTreeSet<NodeId>,
     has_forgotten_any: bool,
 }
 
@@ -36,6 +37,7 @@ impl Membership {
             members,
             shut_down: BTreeMap::new(),
             exited: BTreeSet::new(),
+            dismissed: BTreeSet::new(),
             has_forgotten_any: false,
         }
     }
@@ -52,9 +54,21 @@ impl Membership {
         changes
     }
 
-    /// Forgets the nodes that have been down for longer than the grace period.
+    /// Forgets the nodes that have been down for longer than the grace period, or have been dismissed.
     pub fn forget_expired(&mut self, now: Timestamp) -> Vec<MemberChange> {
-        self.members.forget(now.since(self.started), self.grace)
+        let grace = |node| if self.dismissed.contains(&node) { Duration::ZERO } else { self.grace };
+        self.members.forget(now.since(self.started), grace)
+    }
+
+    /// Sets the nodes of which an operator has said that they are gone for good.
+    pub fn set_dismissed(&mut self, nodes: BTreeSet<NodeId>) {
+        self.dismissed = nodes;
+    }
+
+    /// The nodes that are gone for good. Nothing waits for them.
+    #[must_use]
+    pub fn dismissed(&self) -> &BTreeSet<NodeId> {
+        &self.dismissed
     }
 
     /// Drops what else is known of a node that is no longer a member.

@@ -1,7 +1,7 @@
 //! The options of the controller.
 
 use crate::discovery::DiscoveryScope;
-use ringcached_cluster::Seeds;
+use ringcached_cluster::{NodeInfo, Seeds};
 use ringcached_ring::{Layout, Ring};
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ pub struct ControllerConfig {
     /// The cluster's layout, equal on all nodes.
     pub layout: Layout,
     /// The ring of the warm file, which has the slots of that layout. The caller also puts its fingerprint
-    /// into [`NodeInfo::saved_ring`](ringcached_cluster::NodeInfo::saved_ring).
+    /// into [`NodeInfo::saved_ring`].
     pub saved_ring: Option<Ring>,
+    /// The members that the warm file names, so that operators can be told which of them are missing.
+    pub saved_members: Vec<NodeInfo>,
     /// How long a node may be down before its slots get new owners.
     pub grace: Duration,
     /// The nodes to join. This node bootstraps no cluster without them.

@@ -1,16 +1,17 @@
 //! Remembers the nodes that went down, so that operators still see a dead node after gossip has
-//! forgotten it. Routing and ring changes never look at this.
+//! forgotten it, and can dismiss it.
 //!
-//! Each node records what it sees, and merges in the records that come with the reports of other
-//! nodes. Merging keeps the later generation, and within one generation the greater [`Fate`], so all
-//! nodes come to agree.
+//! Each node records what it sees. It sends its records on every new link, and to all nodes when they
+//! have changed for another reason. Merging keeps the later generation, and within one generation the
+//! greater [`Fate`], so all nodes come to agree.
 
 use ringcached_cluster::NodeInfo;
-use ringcached_report::{Departure, Fate};
+use ringcached_report::{Departure, Fate, MemberReport};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 
-/// Maximum records. They are part of every report.
+/// Maximum records. They are sent in one message.
 const DEPARTURES_MAX: usize = 256;
 
 /// How long the record of a node that is no longer missed is kept, so that all nodes learn of it.
@@ -22,21 +23,17 @@ pub struct Departures {
     records: BTreeMap<NodeId, Departure>,
     /// New nodes that appeared while a dead one was missed. Each replaces one when it serves.
     newcomers: BTreeSet<NodeId>,
+    /// The nodes that are down, and for which this one waits.
+    awaited: Vec<Departure>,
+    /// Whether the other nodes may not know what became of some node.
+    has_news: bool,
 }
 
 impl Departures {
     /// Records that a node has gone down.
     pub(crate) fn record_down(&mut self, info: &NodeInfo, fate: Fate, now_ms: u64) {
         self.newcomers.remove(&info.node);
-        self.insert(Departure {
-            node_id: info.node.0,
-            generation: info.generation,
-            fate,
-            since_ms: now_ms,
-            name: info.name.to_string(),
-            zone: info.zone.to_string(),
-            client: info.client.to_string(),
-        });
+        self.insert(departure_of(info, fate, now_ms));
     }
 
     /// Records that a node is up that was not a member a moment ago.
@@ -63,17 +60,61 @@ impl Departures {
         if let Some(record) = dead.min_by_key(|record| record.since_ms) {
             record.fate = fate;
             record.since_ms = now_ms;
+            self.has_news = true;
         }
     }
 
-    /// Stops missing the dead node with this name. Returns false if there is none.
-    pub fn dismiss(&mut self, name: &str, now_ms: u64) -> bool {
-        let mut records = self.records.values_mut();
-        let dead = records.find(|record| record.fate == Fate::Died && record.name == name);
-        let Some(record) = dead else { return false };
-        record.fate = Fate::Dismissed;
-        record.since_ms = now_ms;
+    /// Records that a member which is down is gone for good. Returns false if its ID is invalid.
+    pub fn dismiss(&mut self, member: &MemberReport, now_ms: u64) -> bool {
+        let Ok(node_id) = u64::from_str_radix(&member.node_id, 16) else { return false };
+        self.has_news = true;
+        self.insert(Departure {
+            node_id,
+            // A generation is the time of a start, so this goes for all so far, and for no later one.
+            generation: now_ms.max(member.generation + 1),
+            fate: Fate::Dismissed,
+            since_ms: now_ms,
+            name: member.display_name().to_owned(),
+            zone: member.zone.clone().unwrap_or_default(),
+            client: member.client.clone().unwrap_or_default(),
+        });
         true
+    }
+
+    pub(crate) fn dismissed(&self) -> BTreeSet<NodeId> {
+        let dismissed = self.records.iter().filter(|(_, record)| record.fate == Fate::Dismissed);
+        dismissed.map(|(&node, _)| node).collect()
+    }
+
+    /// Whether the other nodes have to be sent the records.
+    pub(crate) fn take_news(&mut self) -> bool {
+        mem::take(&mut self.has_news)
+    }
+
+    /// Sets the nodes for which this one waits, each with its last info if that is known.
+    pub(crate) fn set_awaited<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = (NodeId, Option<&'a NodeInfo>)>,
+    ) {
+        let describe = |(node, info): (NodeId, Option<&NodeInfo>)| {
+            let known = info.map(|info| departure_of(info, Fate::Died, 0));
+            known.or_else(|| self.records.get(&node).cloned()).unwrap_or(Departure {
+                node_id: node.0,
+                generation: 0,
+                fate: Fate::Died,
+                since_ms: 0,
+                name: String::new(),
+                zone: String::new(),
+                client: String::new(),
+            })
+        };
+        self.awaited = nodes.map(describe).collect();
+    }
+
+    /// The nodes that are down, and for which this one waits. A name is empty if it is unknown.
+    #[must_use]
+    pub fn awaited(&self) -> &[Departure] {
+        &self.awaited
     }
 
     /// Adds the records of another node, except those of nodes that this one knows to be up.
@@ -91,7 +132,7 @@ impl Departures {
     }
 
     /// Drops the records of nodes that are up, and of those that have long stopped being missed.
-    pub fn prune(&mut self, is_up: impl Fn(NodeId) -> bool, now_ms: u64) {
+    pub(crate) fn prune(&mut self, is_up: impl Fn(NodeId) -> bool, now_ms: u64) {
         self.records.retain(|_, record| !is_outdated(record, &is_up, now_ms));
         self.newcomers.retain(|&node| is_up(node));
     }
@@ -121,6 +162,18 @@ impl Departures {
                 self.records.remove(&least);
             }
         }
+    }
+}
+
+fn departure_of(info: &NodeInfo, fate: Fate, since_ms: u64) -> Departure {
+    Departure {
+        node_id: info.node.0,
+        generation: info.generation,
+        fate,
+        since_ms,
+        name: info.name.to_string(),
+        zone: info.zone.to_string(),
+        client: info.client.to_string(),
     }
 }
 
@@ -195,11 +248,13 @@ mod tests {
     fn a_dismissal_spreads_but_does_not_hide_a_later_death() {
         let mut asked = after_deaths(&[1]);
         let mut other = after_deaths(&[1]);
-        assert!(!asked.dismiss("2", 10) && asked.dismiss("1", 10));
+        let member = MemberReport { node_id: NodeId(1).to_string(), ..MemberReport::default() };
+        assert!(asked.dismiss(&member, 10) && asked.take_news());
         asked.merge(other.all(), |_| false, 10);
         other.merge(asked.all(), |_| false, 10);
         assert_eq!((dead(&asked), dead(&other)), (vec![], vec![]));
-        other.record_down(&NodeInfo { generation: 2, ..node(1) }, Fate::Died, 20);
+        assert_eq!(other.dismissed(), [NodeId(1)].into());
+        other.record_down(&NodeInfo { generation: 15, ..node(1) }, Fate::Died, 20);
         other.merge(asked.all(), |_| false, 20);
         assert_eq!(dead(&other), [1]);
         asked.prune(|_| false, 11 + SETTLED_KEPT_MS);

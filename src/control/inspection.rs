@@ -1,15 +1,12 @@
 //! Asks other nodes for their reports for operators.
 
-use crate::departures::Departures;
-use ringcached_calls::{CallOutcome, OverviewCell, Peers};
+use ringcached_calls::{CallOutcome, Peers};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::ClusterClock;
 use ringcached_report::NodeAnswer;
 use ringcached_ring::NodeId;
-use ringcached_sync::Locked;
 use ringcached_wire::{Inspect, Message};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,44 +18,22 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Inspection {
     peers: Arc<Peers>,
-    overviews: Arc<OverviewCell>,
-    departures: Arc<Mutex<Departures>>,
-    cluster_clock: ClusterClock,
 }
 
 impl Inspection {
-    pub(crate) fn new(
-        peers: &Arc<Peers>,
-        overviews: &Arc<OverviewCell>,
-        departures: &Arc<Mutex<Departures>>,
-        cluster_clock: &ClusterClock,
-    ) -> Self {
-        Self {
-            peers: Arc::clone(peers),
-            overviews: Arc::clone(overviews),
-            departures: Arc::clone(departures),
-            cluster_clock: cluster_clock.clone(),
-        }
+    pub(crate) fn new(peers: &Arc<Peers>) -> Self {
+        Self { peers: Arc::clone(peers) }
     }
 
-    /// Asks nodes for their own reports, and takes over what they know of nodes that have gone.
-    /// Returns the answers in the order of the nodes.
+    /// Asks nodes for their own reports, and returns the answers in the order of the nodes.
     pub async fn collect_reports(
         &self,
         nodes: &[NodeId],
         now: Timestamp,
     ) -> Vec<Option<NodeAnswer>> {
-        let cluster_ms = self.cluster_clock.unix_ms();
-        let answers = self.inspect(nodes, None, now).await;
         // An answer of another version that cannot be read is missing.
         let decoded = |answer: Option<Arc<[u8]>>| serde_json::from_slice(answer.as_deref()?).ok();
-        let mut answers: Vec<Option<NodeAnswer>> = answers.into_iter().map(decoded).collect();
-        let overview = self.overviews.last();
-        for answer in answers.iter_mut().flatten() {
-            let theirs = std::mem::take(&mut answer.departures);
-            self.departures.locked().merge(theirs, |node| overview.is_up(node), cluster_ms);
-        }
-        answers
+        self.inspect(nodes, None, now).await.into_iter().map(decoded).collect()
     }
 
     /// Asks nodes for their reports, or for those of a key. Returns the reports in JSON, in the

@@ -8,12 +8,16 @@ use ringcached_links::Link;
 use ringcached_protocol::item::Version;
 use ringcached_recovery::epochs::{EpochId, EpochReport, JOURNAL_KEYS_MAX, ProcessId};
 use ringcached_replication::{Flushes, InvalidMessage, Router, decode_words};
+use ringcached_report::Departure;
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId, Ring};
 use ringcached_wire::{
     Announce, ApplyPhase, LeaseRequest, Message, PhaseApplied, ReadLease, RingDecodeError,
     SyncDone, WitnessJournal,
 };
 use std::sync::Arc;
+
+/// Room for as many records as a node keeps, even if all their text has to be escaped.
+const DEPARTURES_BYTES_MAX: usize = 1 << 20;
 
 /// A message from another node about the cluster, for the controller.
 pub(crate) enum ControlMessage {
@@ -42,6 +46,8 @@ pub(crate) enum PeerUpdate {
     LeaseRequest(LeaseRequest),
     /// The sender wants its read lease back, with this call.
     RevokeReadLease(u32),
+    /// What the sender knows of nodes that have gone.
+    Departures(Vec<Departure>),
     /// The sender's report of its epochs.
     Epochs(Box<EpochReport>),
     /// Keys for the second copy of the sender's journal.
@@ -76,6 +82,15 @@ impl ControlMessage {
                     acknowledge(link, call, false);
                 }
                 is_live.then_some(message)
+            }
+            Message::Departures(json) if json.len() > DEPARTURES_BYTES_MAX => {
+                return Err(InvalidMessage);
+            }
+            Message::Departures(json) => {
+                // Another version may have a fate that this one doesn't know.
+                Some(Self::Update(PeerUpdate::Departures(
+                    serde_json::from_slice(json).unwrap_or_default(),
+                )))
             }
             Message::RingsWanted => Some(Self::RingsWanted),
             Message::FormerRing(bytes) => {

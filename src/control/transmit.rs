@@ -79,6 +79,8 @@ pub(crate) enum ControlNotice {
     Clocks(Clocks),
     /// An encoded report.
     Epochs(Vec<u8>),
+    /// The records of nodes that have gone, in JSON.
+    Departures(Vec<u8>),
     /// Asks for the namespaces with this fingerprint.
     NamespacesWanted(u64),
     /// The encoded hashes of keys that were read here.
@@ -206,6 +208,7 @@ impl ControlNotice {
     fn send(&self, peers: &Peers, to: NodeId) {
         match *self {
             Self::Epochs(ref report) => peers.tell(to, &Message::Epochs(report)),
+            Self::Departures(ref json) => peers.tell(to, &Message::Departures(json)),
             Self::Clocks(clocks) => peers.tell(to, &Message::Clocks(clocks)),
             Self::NamespacesWanted(fingerprint) => {
                 peers.tell(to, &Message::Namespaces(NamespacesNotice::Wanted(fingerprint)));

@@ -41,7 +41,6 @@ impl ControlParts {
     /// Builds the parts of a node that is `configured` like this.
     #[must_use]
     pub fn new(parts: &ReplicationParts, configured: ClusterSettings) -> Self {
-        let departures = Arc::default();
         Self {
             configuration: Arc::new(NodeConfiguration::new(
                 configured,
@@ -60,13 +59,8 @@ impl ControlParts {
                 &parts.peers,
                 &parts.repairs,
             ),
-            inspection: Inspection::new(
-                &parts.peers,
-                &parts.overviews,
-                &departures,
-                &parts.cluster_clock,
-            ),
-            departures,
+            inspection: Inspection::new(&parts.peers),
+            departures: Arc::default(),
         }
     }
 }

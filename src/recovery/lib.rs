@@ -13,7 +13,7 @@ pub mod epochs;
 mod export;
 mod journal_queue;
 mod journaling;
-mod minority;
+mod outage;
 mod owned_slots;
 mod presence;
 mod purge_walk;

@@ -4,6 +4,7 @@
 //! journaled counts as overwritten.
 
 use crate::epochs::{EpochTerms, Epochs, ProcessId, RETENTION};
+use crate::outage::CUT_OFF_RETENTION;
 use crate::owned_slots::OwnedSlots;
 use crate::situation::{Situation, WritesEnded};
 use ringcached_cluster::{ClusterView, NodeState};
@@ -11,11 +12,6 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// How long a node keeps journaling if at least half of the nodes are absent. It may be the one that is cut
-/// off, and without journals it would empty the cache of the others.
-const MINORITY_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The present and the absent nodes.
 pub(crate) struct Presence {
@@ -51,6 +47,10 @@ impl Presence {
 
     pub(crate) fn present(&self) -> Vec<ProcessId> {
         self.present.values().copied().collect()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.present.len()
     }
 
     pub(crate) fn is_present(&self, node: NodeId) -> bool {
@@ -144,10 +144,11 @@ impl Presence {
         if expected > 0 {
             self.last_absence_at = now;
         }
-        let limit = if expected > self.present.len() { MINORITY_RETENTION } else { RETENTION };
+        let limit = if expected > self.present.len() { CUT_OFF_RETENTION } else { RETENTION };
         self.absent.retain(|&node, absence| {
             let Absence::Since(since, _) = *absence else { return latest.contains_key(&node) };
-            if now >= since + limit && !known.is_on_ring(node) {
+            let is_overdue = now >= since + limit || known.membership.dismissed().contains(&node);
+            if is_overdue && !known.is_on_ring(node) {
                 *absence = Absence::ForGood;
                 has_changed = true;
             }

@@ -7,7 +7,7 @@ use crate::epochs::{
 };
 use crate::journal_queue::{JournalQueue, MissedWrites};
 use crate::journaling::Journaling;
-use crate::minority::{Census, MinorityBudget};
+use crate::outage::{Census, LogUse, Outage, OwnerFate};
 use crate::presence::Presence;
 use crate::purge_walk::Purges;
 use crate::purging::Purging;
@@ -19,6 +19,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Store;
 use ringcached_sync::{Published, SlotSet};
 use ringcached_telemetry::Clock;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::mem;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ pub struct Recovery<W> {
     presence: Presence,
     journaling: Journaling<W>,
     purging: Purging,
-    minority: MinorityBudget,
+    outage: Option<Outage>,
     /// The journaled and the other slots of the last terms, with their encodings.
     slot_lists: [(SlotSet, SlotList); 2],
     /// Whether the terms of the open epoch may no longer hold.
@@ -100,7 +101,7 @@ impl<W> Recovery<W> {
             epochs,
             presence: Presence::new(now),
             journaling: Journaling::new(),
-            minority: MinorityBudget::default(),
+            outage: None,
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
@@ -165,7 +166,22 @@ impl<W> Recovery<W> {
     /// How many nodes have to serve for this one to take writes, as of the last advance.
     #[must_use]
     pub fn write_quorum(&self) -> usize {
-        self.minority.write_quorum(self.epochs.recorded_bytes(), self.log_bytes(), self.advanced_at)
+        self.outage
+            .as_ref()
+            .map_or(0, |outage| outage.write_quorum(self.log_use(), self.advanced_at))
+    }
+
+    /// The nodes that are down, and for which this one hides items or refuses writes.
+    #[must_use]
+    pub fn awaited_nodes(&self, known: &Situation<'_>) -> BTreeSet<NodeId> {
+        // Until it serves, the nodes that are up may just not have answered yet.
+        let hides = known.executes() && self.handles.purges.hidden_slots() > 0;
+        let mut awaited = if hides { self.epochs.awaited_nodes() } else { BTreeSet::new() };
+        if known.lacks_write_quorum && self.write_quorum() > 0 {
+            let owners = self.outage.iter().flat_map(Outage::owners);
+            awaited.extend(owners.filter(|&node| known.fate_of(node) != OwnerFate::Live));
+        }
+        awaited
     }
 
     /// Asks some nodes to sync this one again.
@@ -258,6 +274,7 @@ impl<W> Recovery<W> {
         }
         let is_unheard = known.stage == Stage::ShuttingDown || known.me.fitness.is_withdrawn();
         self.epochs.set_unheard(is_unheard, now);
+        self.epochs.set_dismissed(known.membership.dismissed());
         let view = Arc::clone(&self.handles.view.load());
         self.update_contacts(known);
         self.apply_cleanups(known, now, out);
@@ -265,6 +282,7 @@ impl<W> Recovery<W> {
             self.update_contacts(known);
             self.apply_cleanups(known, now, out);
         }
+        self.update_outage(known, now);
         self.journaling.release(&self.epochs, now, out);
 
         let is_caught_up = known.executes() || self.epochs.is_informed();
@@ -423,8 +441,16 @@ impl<W> Recovery<W> {
         self.journaling.enter(&mut self.epochs, now, out);
     }
 
-    fn log_bytes(&self) -> u64 {
-        (self.handles.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX)
+    fn update_outage(&mut self, known: &Situation<'_>, now: Timestamp) {
+        let fate = &|node| known.fate_of(node);
+        let census = Census { owners: &known.owners(), fate, present: self.presence.count() + 1 };
+        self.outage = Outage::after(self.outage.take(), &census, self.log_use(), now);
+    }
+
+    fn log_use(&self) -> LogUse {
+        let room_bytes =
+            (self.handles.store.memory_limit() / LOG_PART).clamp(LOG_BYTES_MIN, LOG_BYTES_MAX);
+        LogUse { recorded_bytes: self.epochs.recorded_bytes(), room_bytes }
     }
 
     fn review(&mut self, known: &Situation<'_>, now: Timestamp) {
@@ -432,8 +458,7 @@ impl<W> Recovery<W> {
             self.reviewed_at = now;
             self.handles.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
             self.has_changed |= self.presence.review(&self.epochs, known, now);
-            self.minority.update(Census::of(known), self.epochs.recorded_bytes(), now);
-            let bytes = self.log_bytes() as usize;
+            let bytes = self.log_use().room_bytes as usize;
             self.epochs
                 .trim(if self.presence.has_long_been_full(now) { 0 } else { bytes }, 2 * bytes);
         }

@@ -1,5 +1,6 @@
 //! What recovery needs to know of its node and of the cluster.
 
+use crate::outage::OwnerFate;
 use ringcached_calls::Peers;
 use ringcached_cluster::{ClusterView, Membership, NodeInfo, RingState};
 use ringcached_ring::NodeId;
@@ -45,6 +46,24 @@ impl Situation<'_> {
     /// Whether a node owns slots before or after the present ring change.
     pub(crate) fn is_on_ring(&self, node: NodeId) -> bool {
         self.rings.is_some_and(|rings| rings.has(node))
+    }
+
+    /// The nodes of the ring that is read.
+    pub(crate) fn owners(&self) -> Vec<NodeId> {
+        self.rings.into_iter().flat_map(RingState::read_nodes).map(|owner| owner.id).collect()
+    }
+
+    pub(crate) fn fate_of(&self, node: NodeId) -> OwnerFate {
+        let membership = self.membership;
+        match membership.members().find(node) {
+            _ if node == self.me.node => OwnerFate::Live,
+            Some(member) if member.is_live() => OwnerFate::Live,
+            _ if membership.dismissed().contains(&node) => OwnerFate::Dismissed,
+            _ if membership.has_shut_down(node) || membership.has_exited(node) => OwnerFate::Ended,
+            Some(_) => OwnerFate::Silent,
+            // It was down before this node heard of it, or for longer than its grace period.
+            None => OwnerFate::Ended,
+        }
     }
 
     /// Whether this view sends a node the writes of its slots.

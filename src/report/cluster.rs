@@ -112,6 +112,8 @@ pub struct MemberReport {
     pub stopped: bool,
     /// Whether the node is not expected back, because it was dismissed or replaced.
     pub dismissed: bool,
+    /// Whether the node is down, and others hide items, refuse writes or stay out of service because of that.
+    pub awaited: bool,
     /// Seconds since the node died. Null once it has returned, been replaced or been dismissed.
     pub down_for_s: Option<f64>,
     /// While the node is down: the seconds until its keys get new owners.
@@ -176,7 +178,9 @@ impl MemberReport {
         self.is_removed() && (self.stopped || was_drained)
     }
 
-    pub(crate) fn is_down(&self) -> bool {
+    /// Whether the node is down, for whatever reason.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
         self.health == "down"
     }
 

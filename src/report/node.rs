@@ -91,8 +91,8 @@ pub struct NodeAnswer {
     pub transfers: Vec<TransferReport>,
     /// The latest periods in which it was held up.
     pub delays: Vec<Delay>,
-    /// The nodes that it remembers as gone.
-    pub departures: Vec<Departure>,
+    /// The nodes that are down, and for which it waits.
+    pub awaited: Vec<Departure>,
     /// Its part of the cluster's forecast.
     pub forecast: Vec<ForecastInput>,
 }

@@ -74,6 +74,8 @@ pub enum Message<'a> {
     FormerRing(&'a [u8]),
     /// The sender doesn't have a ring that an [`ApplyPhase`] has only named.
     RingsWanted,
+    /// What the sender knows of nodes that have gone, in JSON. There is no answer.
+    Departures(&'a [u8]),
 }
 
 /// Client requests to be executed in order.

@@ -108,6 +108,7 @@ impl SmallNode {
         let config = ControllerConfig {
             layout: layout(),
             saved_ring: ring,
+            saved_members: Vec::new(),
             grace: Duration::from_secs(60),
             seeds: Seeds { addresses, ..Seeds::default() },
             bootstrap_wait_all_met: Duration::ZERO,

@@ -222,6 +222,7 @@ impl Node {
         let config = ControllerConfig {
             layout,
             saved_ring: None,
+            saved_members: Vec::new(),
             grace: Duration::from_secs(60),
             seeds: Seeds {
                 addresses: (0..NODES).map(address).collect(),

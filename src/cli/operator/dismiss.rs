@@ -1,4 +1,4 @@
-//! `dismiss`: tells a cluster that a dead node will not return.
+//! `dismiss`: tells a cluster that a node is gone for good.
 
 use super::{AdminArgs, Operator, name};
 use clap::Args;
@@ -7,10 +7,13 @@ use ringcached_report::ClusterReport;
 use ringcached_terminal::{CliError, Exit, output};
 use serde::Deserialize;
 
+const RISK: &str = "The cluster no longer waits for a dismissed node. If that node took writes that no \
+    other one knows of, their keys may have older values again: send flush_all if that matters";
+
 /// The options of `dismiss`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DismissArgs {
-    /// Names of the dead nodes, as `status` shows them
+    /// Names of nodes that are down, as `status` shows them
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
 
@@ -28,7 +31,7 @@ struct DismissAnswer {
 pub(crate) fn dismiss(args: &DismissArgs) -> Result<Exit, CliError> {
     let operator = Operator::new(&args.admin)?;
     let report = operator.report()?;
-    args.nodes.iter().try_for_each(|node| check_is_dead(&report, node))?;
+    args.nodes.iter().try_for_each(|node| check_is_down(&report, node))?;
     let operator = operator.with_token_for(&report);
     for node in &args.nodes {
         let path = format!("/v1/members/{}/dismiss", UriEncoded(node.as_bytes()));
@@ -36,22 +39,20 @@ pub(crate) fn dismiss(args: &DismissArgs) -> Result<Exit, CliError> {
         let rest = if owns_keys { ". It stays listed until its keys have new owners" } else { "" };
         output::note(format_args!("Dismissed {node}{rest}"));
     }
+    output::note(format_args!("{RISK}"));
     Ok(Exit::Ok)
 }
 
-fn check_is_dead(report: &ClusterReport, node: &str) -> Result<(), CliError> {
-    let dead = report.members.iter().filter(|member| member.down_for_s.is_some());
-    let dead: Vec<String> = dead.map(name).collect();
+fn check_is_down(report: &ClusterReport, node: &str) -> Result<(), CliError> {
+    let down = report.members.iter().filter(|member| member.is_down() && !member.has_left());
+    let down: Vec<String> = down.map(name).collect();
     let why = match report.members.iter().find(|member| member.display_name() == node) {
-        Some(member) if member.down_for_s.is_some() => return Ok(()),
-        Some(member) if member.health == "down" => {
-            format!("there is no need to dismiss {node}: it leaves the list when --grace runs out")
-        }
+        Some(member) if member.is_down() => return Ok(()),
         Some(_) => {
             format!("{node} is not down. To remove it, run `ringcached drain {node}`")
         }
-        None if dead.is_empty() => format!("there is no node called `{node}`, and no node is dead"),
-        None => format!("there is no node called `{node}`. Dead nodes: {}", dead.join(", ")),
+        None if down.is_empty() => format!("there is no node called `{node}`, and no node is down"),
+        None => format!("there is no node called `{node}`. These are down: {}", down.join(", ")),
     };
     Err(CliError::usage(why))
 }

@@ -367,7 +367,7 @@ impl Controller {
         self.unlinked.check_soon();
         self.check_links()?;
         self.update_link(link.node())?;
-        self.reconciler.handle_linked(link.node());
+        self.reconciler.handle_linked(link.node(), &mut self.out);
         Ok(())
     }
 
@@ -617,6 +617,7 @@ impl Controller {
         self.advance_own_changes(now)?;
         // If this node just started a phase as the coordinator, it applies that phase at once.
         self.advance_ring_follower()?;
+        self.reconciler.show_awaited(self.joiner.awaited_seeds(self.reconciler.known(), now));
         self.reconciler.forget_members(now, &mut self.out)
     }
 
@@ -752,6 +753,18 @@ impl Controller {
         let known = self.reconciler.known();
         let present = known.rings().and_then(|rings| rings.ring_to_save(known.me()));
         present.or_else(|| self.follower.former_ring().cloned())
+    }
+
+    /// The members for a warm file: those that the next process may have to wait for.
+    #[must_use]
+    pub fn save_members(&self) -> Vec<NodeInfo> {
+        let known = self.reconciler.known();
+        let mut nodes = self.reconciler.state().recovery.epochs().awaited_nodes();
+        nodes.extend(known.members().iter().map(|(node, _)| node));
+        if known.rings().is_none() {
+            nodes.extend(known.missing_members().map(|info| info.node));
+        }
+        nodes.into_iter().filter_map(|node| known.last_info(node)).cloned().collect()
     }
 
     /// The epochs for a warm file.

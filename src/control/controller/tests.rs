@@ -31,6 +31,7 @@ fn serving_controller(parts: &Arc<ReplicationParts>) -> Controller {
 fn controller_in(parts: &Arc<ReplicationParts>, state: NodeState) -> Controller {
     let config = ControllerConfig {
         saved_ring: None,
+        saved_members: Vec::new(),
         layout: Layout::default(),
         grace: Duration::from_secs(60),
         seeds: Seeds::default(),

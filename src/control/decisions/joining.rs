@@ -112,7 +112,7 @@ impl Joiner {
         let membership = known.membership();
         let compatible = membership.live_others().len() + 1;
         let others = membership.live_incompatible().count();
-        let all = (compatible + others).max(self.seeds.count(known.info().peer));
+        let all = (compatible + others).max(self.seeds(known).count(known.info().peer));
         others > 0 && !Quorum::of(compatible, all).is_more_than_half()
             || membership.live_incompatible().any(|node| membership.can_execute(node))
     }
@@ -137,12 +137,35 @@ impl Joiner {
     }
 
     pub(crate) fn unmet_seeds(&self, known: &Knowledge) -> Vec<SocketAddr> {
-        self.seeds.addresses.difference(&peer_addresses(known)).copied().collect()
+        self.seeds(known).addresses.difference(&peer_addresses(known)).copied().collect()
+    }
+
+    /// The members from before this node restarted that are among the seeds which it waits for.
+    pub(crate) fn awaited_seeds(&self, known: &Knowledge, now: Timestamp) -> Vec<NodeId> {
+        if !self.awaits_seeds(known, now) || self.seeds_met(known) != SeedsMet::Few {
+            return Vec::new();
+        }
+        let unmet = self.unmet_seeds(known);
+        known
+            .missing_members()
+            .filter(|info| unmet.contains(&info.peer))
+            .map(|info| info.node)
+            .collect()
+    }
+
+    /// The seeds, except for those that have been dismissed.
+    fn seeds(&self, known: &Knowledge) -> Seeds {
+        let mut seeds = self.seeds.clone();
+        for info in known.membership().dismissed().iter().filter_map(|&node| known.last_info(node))
+        {
+            seeds.addresses.remove(&info.peer);
+        }
+        seeds
     }
 
     fn seeds_met(&self, known: &Knowledge) -> SeedsMet {
         let met = peer_addresses(known);
-        self.seeds.met(known.info().peer, |seed| met.contains(&seed))
+        self.seeds(known).met(known.info().peer, |seed| met.contains(&seed))
     }
 }
 

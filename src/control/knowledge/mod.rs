@@ -40,6 +40,8 @@ pub(crate) struct Knowledge {
     detection_time: Duration,
     own: OwnState,
     membership: Membership,
+    /// The members that the warm file names.
+    saved_members: Vec<NodeInfo>,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -64,6 +66,7 @@ impl Knowledge {
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
             own: OwnState::new(info, started),
+            saved_members: config.saved_members.clone(),
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -201,6 +204,21 @@ impl Knowledge {
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.peers.is_linked(node)
+    }
+
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        node == self.me() || self.membership.is_live(node)
+    }
+
+    /// The last info of another node, which may be from before this one restarted.
+    pub(crate) fn last_info(&self, node: NodeId) -> Option<&NodeInfo> {
+        let known = self.members().find(node).and_then(|member| member.info.as_ref());
+        known.or_else(|| self.saved_members.iter().find(|info| info.node == node))
+    }
+
+    /// The members from before this node restarted that are not up.
+    pub(crate) fn missing_members(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.saved_members.iter().filter(|info| !self.is_up(info.node))
     }
 
     pub(crate) fn name(&self, node: NodeId) -> Box<str> {

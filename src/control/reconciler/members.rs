@@ -48,12 +48,14 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Forgets the nodes that have been down for longer than the grace period.
+    /// Forgets the nodes that have been down for longer than the grace period, or have been dismissed.
     pub(crate) fn forget_members(
         &mut self,
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
+        let dismissed = self.status.review_departures(&self.known, out);
+        self.known.membership_mut().set_dismissed(dismissed);
         let changes = self.known.membership_mut().forget_expired(now);
         self.apply_member_changes(changes, out)
     }
@@ -172,8 +174,9 @@ impl Reconciler {
     }
 
     /// Call it when a node has a new link. Messages may have been lost with the previous one.
-    pub(crate) fn handle_linked(&mut self, node: NodeId) {
+    pub(crate) fn handle_linked(&mut self, node: NodeId, out: &mut EffectQueue) {
         self.recovery.handle_linked(node);
+        self.status.send_departures(node, out);
         self.syncs.ensure_sync_if_joining(node, &self.known);
     }
 }

@@ -205,6 +205,7 @@ impl Reconciler {
                 self.takeover.leases().give_up_reads(node);
                 out.reply(link, ControlReply::Accept(call));
             }
+            PeerUpdate::Departures(theirs) => self.status.merge_departures(theirs, &self.known),
             PeerUpdate::Epochs(report) => {
                 self.recover(out, |recovery, _| {
                     recovery.handle_report(node, link.generation(), *report)

@@ -7,6 +7,7 @@ use ringcached_protocol::item::Version;
 use ringcached_recovery::epochs::encode_epochs;
 use ringcached_recovery::{Recovery, RecoveryCommand, Situation};
 use ringcached_replication::JournalWait;
+use ringcached_ring::NodeId;
 
 type Command = RecoveryCommand<JournalWait>;
 
@@ -21,6 +22,14 @@ impl Reconciler {
         if quorum != self.view.write_quorum() {
             self.view.update_write_quorum(quorum, &self.known, out);
         }
+    }
+
+    /// Shows operators the nodes for which recovery waits, and these `seeds`.
+    pub(crate) fn show_awaited(&self, seeds: Vec<NodeId>) {
+        let mut awaited =
+            self.recovery.awaited_nodes(&self.known.situation(self.authority.lacks_write_quorum()));
+        awaited.extend(seeds);
+        self.status.set_awaited(&awaited, &self.known);
     }
 
     /// How many nodes have to serve for this one to take writes.

@@ -4,16 +4,19 @@
 use crate::change::JoinWait;
 use crate::departures::Departures;
 use crate::discovery::DiscoveryScope;
+use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use crate::roster::ClientRoster;
+use crate::transmit::ControlNotice;
 use ringcached_calls::{ClusterOverview, OverviewCell};
 use ringcached_cluster::{
     Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState,
 };
 use ringcached_replication::ClusterClock;
-use ringcached_report::Fate;
+use ringcached_report::{Departure, Fate};
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
+use std::collections::BTreeSet;
 use std::mem;
 use std::sync::{Arc, Mutex};
 
@@ -113,6 +116,39 @@ impl StatusBoard {
         self.roster.publish(ClientRoster { version, addresses });
     }
 
+    /// Returns the nodes that have been dismissed, and tells the others of any news.
+    pub(crate) fn review_departures(
+        &self,
+        known: &Knowledge,
+        out: &mut EffectQueue,
+    ) -> BTreeSet<NodeId> {
+        let mut departures = self.departures.locked();
+        departures.prune(|node| known.is_up(node), self.cluster_clock.unix_ms());
+        if departures.take_news() {
+            tell(known.membership().live_others(), &departures, out);
+        }
+        departures.dismissed()
+    }
+
+    pub(crate) fn send_departures(&self, to: NodeId, out: &mut EffectQueue) {
+        tell(vec![to], &self.departures.locked(), out);
+    }
+
+    pub(crate) fn merge_departures(&self, theirs: Vec<Departure>, known: &Knowledge) {
+        self.departures.locked().merge(
+            theirs,
+            |node| known.is_up(node),
+            self.cluster_clock.unix_ms(),
+        );
+    }
+
+    /// Shows operators the nodes that are down, and for which this one waits.
+    pub(crate) fn set_awaited(&self, nodes: &BTreeSet<NodeId>, known: &Knowledge) {
+        self.departures
+            .locked()
+            .set_awaited(nodes.iter().map(|&node| (node, known.last_info(node))));
+    }
+
     /// Keeps track of which nodes operators should miss.
     pub(crate) fn record_departure(&self, change: &MemberChange, known: &Knowledge) {
         let node = change.node;
@@ -143,6 +179,15 @@ impl StatusBoard {
             _ if state == Some(NodeState::Serving) => departures.record_serving(node, now_ms),
             _ => {}
         }
+    }
+}
+
+fn tell(to: Vec<NodeId>, departures: &Departures, out: &mut EffectQueue) {
+    let records = departures.all();
+    if !records.is_empty()
+        && let Ok(json) = serde_json::to_vec(&records)
+    {
+        out.tell(to, ControlNotice::Departures(json));
     }
 }
 

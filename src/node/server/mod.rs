@@ -540,6 +540,7 @@ impl Running {
                 exporter: &replication.trust.exporter(),
                 outbox: outbox.as_ref(),
                 ring: cluster.ring.as_ref(),
+                members: &cluster.members,
                 epochs: cluster.epochs.as_ref(),
                 removals: &replication.removals.save(),
             };

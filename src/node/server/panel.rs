@@ -15,6 +15,7 @@ use ringcached_namespace::Copies;
 use ringcached_replication::{
     Authority, ClusterClock, MemoryLimit, Namespaces, Repairs, Transfers,
 };
+use ringcached_report::MemberReport;
 use ringcached_report::{ClusterReport, KeyReport, RingMap, TransferReport};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -357,16 +358,17 @@ impl NodeStatus {
         Ok(())
     }
 
-    /// Stops listing the dead node with this name, and logs who asked for it. The other nodes
-    /// follow within seconds. Returns false if this node misses no such node.
+    /// Ends every wait for a member that is down, and logs who asked for it. The other nodes follow at once.
+    /// Returns false if it is not down.
     #[must_use]
-    pub fn dismiss(&self, name: &str, by: &dyn fmt::Display) -> bool {
+    pub fn dismiss(&self, member: &MemberReport, by: &dyn fmt::Display) -> bool {
         let now_ms = self.cluster_clock.unix_ms();
-        let was_missed = self.departures.locked().dismiss(name, now_ms);
-        if was_missed {
+        let is_dismissed = member.is_down() && self.departures.locked().dismiss(member, now_ms);
+        if is_dismissed {
+            let name = member.display_name();
             info!(node = name, "node {name} was dismissed by {by}");
         }
-        was_missed
+        is_dismissed
     }
 
     /// Whether the node was asked to hand over its slots.

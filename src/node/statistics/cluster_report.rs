@@ -76,6 +76,9 @@ impl Statistics {
         let view = reader.view();
         let mut members = known_members(self, &overview, view);
         add_departures(&mut members, self, view, grace, self.cluster_clock.unix_ms());
+        for departure in answers.values().flatten().flat_map(|answer| &answer.awaited) {
+            add_awaited(&mut members, departure);
+        }
         let settings = self.configuration.settings_in_force();
         let slots = SlotSummary::of(view);
         let clocks = self.peers.wall_clocks().ahead_ms(self.me);
@@ -234,10 +237,20 @@ fn add_departures(
     }
 }
 
+/// Lists a node that another one waits for, even if only that one's warm file knows of it.
+fn add_awaited(members: &mut BTreeMap<NodeId, MemberReport>, departure: &Departure) {
+    let described = departed_member(departure.clone());
+    let member = members.entry(NodeId(departure.node_id)).or_insert_with(|| described.clone());
+    if member.health == "down" && member.name.is_none() {
+        *member = described;
+    }
+    member.awaited = member.health == "down" && !member.dismissed;
+}
+
 fn departed_member(departure: Departure) -> MemberReport {
     MemberReport {
         node_id: NodeId(departure.node_id).to_string(),
-        name: Some(departure.name),
+        name: Some(departure.name).filter(|name| !name.is_empty()),
         health: "down".to_owned(),
         zone: Some(departure.zone),
         client: Some(departure.client),

@@ -111,7 +111,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         return NodeAnswer { report, lists, forecast, ..NodeAnswer::default() };
     }
     let overview = statistics.overviews.last();
-    let departures = statistics.departures.locked().all();
+    let awaited = statistics.departures.locked().awaited().to_vec();
     NodeAnswer {
         report: in_cluster(report, statistics),
         lists,
@@ -119,7 +119,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         delays: statistics
             .delays
             .latest(now, statistics.clock.wall_ms(), |node| overview.name(node)),
-        departures,
+        awaited,
         forecast,
     }
 }

@@ -56,6 +56,7 @@ pub(super) const EPOCHS: u32 = u32::MAX - 2;
 pub(super) const OUTBOX: u32 = u32::MAX - 3;
 pub(super) const REMOVALS: u32 = u32::MAX - 4;
 pub(super) const RING: u32 = u32::MAX - 5;
+pub(super) const MEMBER: u32 = u32::MAX - 6;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;

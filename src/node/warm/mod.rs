@@ -21,7 +21,7 @@ use crate::server::cluster_config::ClusterConfig;
 use draft::{DraftFile, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::{ClusterView, NodeInfo, NodeState};
 use ringcached_connections::{Stop, Stopper};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::epochs::EpochReport;
@@ -58,6 +58,7 @@ pub(crate) struct WarmRestart {
 pub(crate) struct SavedClusterState {
     /// The ring by which it had its items.
     pub(crate) ring: Option<Ring>,
+    pub(crate) members: Vec<NodeInfo>,
     pub(crate) epochs: Option<EpochReport>,
 }
 

@@ -4,13 +4,13 @@
 use super::SavedClusterState;
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
-    FileOrigin, HEADER_BYTES, Item, NAMESPACES, OUTBOX, PREFIX_FLOORS, REMOVALS, RING, ReadError,
-    WARM_CHUNK_BYTES, forgotten, item,
+    FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, PREFIX_FLOORS, REMOVALS, RING,
+    ReadError, WARM_CHUNK_BYTES, forgotten, item,
 };
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_replication::decode_floors;
-use ringcached_ring::{RING_BYTES_MAX, Ring};
+use ringcached_ring::{NODES_MAX, RING_BYTES_MAX, Ring};
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
 use ringcached_wire::SavedOutbox;
 use std::io::Read;
@@ -210,6 +210,11 @@ impl<'a, R: Read> Reading<'a, R> {
             REMOVALS => self.read_in.removals.extend(mem::take(&mut body)),
             RING if self.ring.len() > RING_BYTES_MAX => return None,
             RING => self.ring.extend(mem::take(&mut body)),
+            MEMBER if self.read_in.cluster.members.len() >= NODES_MAX => return None,
+            MEMBER => {
+                let info = ringcached_wire::decode_info(mem::take(&mut body)).ok()?;
+                self.read_in.cluster.members.push(info);
+            }
             EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {
                 while !body.is_empty() {

@@ -39,7 +39,8 @@ pub fn write_warm_file(
     let floor = store.flushes().flush_floor(now);
     let header = FileHeader { origin, written: now, floor, flush_at: None };
     let exporter = &Exporter::of_new_values();
-    let contents = WarmContents { store, exporter, outbox, ring, epochs, removals: &[] };
+    let contents =
+        WarmContents { store, exporter, outbox, ring, members: &[], epochs, removals: &[] };
     let mut file = Vec::new();
     // Writing to memory does not fail.
     let _ = write(contents, &header, now, now, |_| true, || false, &mut file);

@@ -122,6 +122,7 @@ fn only(store: &Store) -> WarmContents<'_> {
         exporter: &NEW_VALUES,
         outbox: None,
         ring: None,
+        members: &[],
         epochs: None,
         removals: &[],
     }
@@ -211,6 +212,7 @@ fn the_bytes_of_a_warm_file_never_change() {
         exporter: &NEW_VALUES,
         outbox: Some(&outbox),
         ring: Some(&ring),
+        members: &[],
         epochs: Some(&epochs),
         removals: b"keys",
     };
@@ -222,9 +224,28 @@ fn the_bytes_of_a_warm_file_never_change() {
     let wanted = Requirements { origin, ..wanted(NOW) };
     let read_in = read(&golden[..], golden.len() as u64, &wanted, &after).unwrap();
     assert_eq!((read_in.items, read_in.outbox), (1, Some(outbox)));
-    assert_eq!(read_in.cluster, SavedClusterState { ring: Some(ring), epochs: Some(epochs) });
+    assert_eq!(
+        read_in.cluster,
+        SavedClusterState { ring: Some(ring), members: Vec::new(), epochs: Some(epochs) }
+    );
     assert_eq!(read_in.removals, b"keys");
     assert_eq!(all(&after, NOW), all(&before, NOW));
+}
+
+#[test]
+fn the_members_are_kept() {
+    let members = [1, 2].map(|node| ringcached_replication::testing::info(NodeId(node)));
+    let store = empty();
+    let origin = FileOrigin { cluster: Some(7), node: Some(NodeId(8)) };
+    let header = FileHeader { origin, written: NOW, floor: Version::ZERO, flush_at: None };
+    let contents = WarmContents { members: &members, ..only(&store) };
+    let mut bytes = Vec::new();
+    write(contents, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
+    let wanted = Requirements { origin, ..wanted(NOW) };
+    assert_eq!(
+        read(&bytes[..], bytes.len() as u64, &wanted, &store).unwrap().cluster.members,
+        members
+    );
 }
 
 fn lone_ring(seed: u64) -> Ring {

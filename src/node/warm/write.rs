@@ -1,9 +1,10 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{
-    ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, NAMESPACES, OUTBOX,
-    PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
+    ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, MEMBER, NAMESPACES,
+    OUTBOX, PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
 };
+use ringcached_cluster::NodeInfo;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_recovery::Exporter;
 use ringcached_recovery::epochs::EpochReport;
@@ -20,6 +21,7 @@ pub(crate) struct WarmContents<'a> {
     pub(crate) exporter: &'a Exporter<'a>,
     pub(crate) outbox: Option<&'a SavedOutbox>,
     pub(crate) ring: Option<&'a Ring>,
+    pub(crate) members: &'a [NodeInfo],
     pub(crate) epochs: Option<&'a EpochReport>,
     /// The encoded pending removals.
     pub(crate) removals: &'a [u8],
@@ -39,7 +41,7 @@ pub(super) struct WrittenFile {
 /// The current time is given by the node's clock and by the wall clock, because the next process
 /// reads the file by the wall clock. Writing stops early once `is_cut_short` returns true.
 pub(super) fn write(
-    WarmContents { store, exporter, outbox, ring, epochs, removals }: WarmContents<'_>,
+    WarmContents { store, exporter, outbox, ring, members, epochs, removals }: WarmContents<'_>,
     header: &FileHeader,
     now: Timestamp,
     by_wall: Timestamp,
@@ -93,6 +95,9 @@ pub(super) fn write(
     }
     if header.origin.cluster.is_some() {
         writing.prefix_floors(store)?;
+    }
+    for info in members.iter().filter_map(|info| ringcached_wire::encode_info(info).ok()) {
+        writing.chunk_of(MEMBER, &[&info])?;
     }
     let ring = ring.map(Ring::to_bytes).unwrap_or_default();
     let epochs = epochs.map(ringcached_recovery::epochs::encode_epochs).unwrap_or_default();

@@ -69,6 +69,11 @@ impl Epoch {
         !processes.iter().any(was_there)
     }
 
+    /// Its writer and its witness.
+    pub(super) fn journal_holders(&self) -> impl Iterator<Item = ProcessId> {
+        [self.id.writer].into_iter().chain(self.terms.witness)
+    }
+
     pub(super) fn may_have_writes(&self) -> bool {
         let has_keys = match &self.state {
             EpochState::Closed(journal) => !journal.is_empty(),

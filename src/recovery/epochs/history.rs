@@ -2,6 +2,7 @@
 
 use super::epoch::ProcessId;
 use super::report::EpochReport;
+use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's place in its cluster.
@@ -32,43 +33,44 @@ pub struct Timeline(pub u64);
 pub(super) type PeerHistories = BTreeMap<ProcessId, PeerHistory>;
 
 /// What a quarantined node concludes from the answers of all live nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum QuarantineEnd {
-    /// One of them knows all epochs.
+    /// One of them knows all epochs, or an operator has given up on those that it doesn't.
     Release,
-    /// A node that is down may know more.
-    Wait,
+    /// These nodes are down, and may know more.
+    Wait(BTreeSet<NodeId>),
     /// The nodes that knew have lost their memory.
     GiveUp,
 }
 
 impl QuarantineEnd {
     /// `reports` includes the quarantined node's own.
-    pub(super) fn of(timeline: Option<Timeline>, reports: &[&EpochReport]) -> Self {
-        let mut end = Self::GiveUp;
-        let is_live = |process: &ProcessId| {
-            reports
-                .iter()
-                .filter_map(|report| report.sender())
-                .any(|live| live.node == process.node)
-        };
+    pub(super) fn of(
+        timeline: Option<Timeline>,
+        reports: &[&EpochReport],
+        dismissed: &BTreeSet<NodeId>,
+    ) -> Self {
+        let senders = reports.iter().filter_map(|report| report.sender());
+        let live: BTreeSet<NodeId> = senders.map(|sender| sender.node).collect();
+        let mut waits = Vec::new();
         for report in reports.iter().filter(|report| report.history.timeline == timeline) {
             let missing = missing_peers(report, reports);
-            if missing.is_empty() {
+            let down = &missing - &live;
+            let awaited = &down - dismissed;
+            if !awaited.is_empty() {
+                waits.push(awaited);
+            } else if missing.is_empty() || !down.is_empty() {
                 return Self::Release;
             }
-            if !missing.iter().all(is_live) {
-                end = Self::Wait;
-            }
         }
-        end
+        waits.into_iter().min_by_key(BTreeSet::len).map_or(Self::GiveUp, Self::Wait)
     }
 }
 
 /// Those of a node's peers, and of theirs in turn, that aren't back with their memory. If there are none,
 /// the last node to have served is among those that have answered. Only a quarantined node awaits peers.
-fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> Vec<ProcessId> {
-    let mut missing = Vec::new();
+fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> BTreeSet<NodeId> {
+    let mut missing = BTreeSet::new();
     let mut visited = BTreeSet::new();
     let mut open = vec![first];
     while let Some(report) = open.pop() {
@@ -88,7 +90,7 @@ fn missing_peers(first: &EpochReport, reports: &[&EpochReport]) -> Vec<ProcessId
             match reports.iter().find(is_back) {
                 Some(back) if has_not_left(back) => {}
                 Some(back) => open.push(back),
-                None => missing.push(peer),
+                None => _ = missing.insert(peer.node),
             }
         }
     }

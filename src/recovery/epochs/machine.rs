@@ -8,7 +8,7 @@ use super::log::EpochLog;
 use super::report::{EpochReport, OWN_PROCESSES_MAX, PeerTerms};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,9 @@ pub struct Epochs {
     timeline: Option<Timeline>,
     peers: PeerHistories,
     quarantined_since: Option<Timestamp>,
+    /// The nodes that could end the quarantine.
+    awaited_in_quarantine: BTreeSet<NodeId>,
+    dismissed: BTreeSet<NodeId>,
     is_unheard: bool,
     sequence: u64,
     /// Answers to the reports up to this one are from before the last quarantine.
@@ -141,6 +144,8 @@ impl Epochs {
             first_resyncs: 0,
             peers: PeerHistories::new(),
             quarantined_since: None,
+            awaited_in_quarantine: BTreeSet::new(),
+            dismissed: BTreeSet::new(),
             is_unheard: false,
             sequence: 0,
             quarantined_at_sequence: 0,
@@ -571,23 +576,25 @@ impl Epochs {
             }
             let since = before.remove(&id).unwrap_or(now);
             self.orphans.insert(id, since);
-            if self.is_replaced(id.writer) || now >= since + self.patience {
+            let is_dismissed = self.dismissed.contains(&id.writer.node);
+            if self.is_replaced(id.writer) || is_dismissed || now >= since + self.patience {
                 self.abandon(id.writer);
             }
             let Some(epoch) = self.log.last_of(id.writer).filter(|epoch| !epoch.is_closed()) else {
                 continue;
             };
-            let is_gone = |process: ProcessId| {
-                self.is_replaced(process)
-                    && !self
-                        .contacts
-                        .values()
-                        .filter_map(Contact::heard)
-                        .any(|report| report.position(id.writer) > epoch.position())
-            };
-            if now >= since + RETENTION
-                || is_gone(id.writer) && epoch.terms.witness.is_none_or(is_gone)
+            let is_closed_elsewhere = self
+                .contacts
+                .values()
+                .filter_map(Contact::heard)
+                .any(|report| report.position(id.writer) > epoch.position());
+            let is_lost = !is_closed_elsewhere && self.journal_holders(epoch).next().is_none();
+            if is_lost
+                && epoch.journal_holders().any(|holder| self.dismissed.contains(&holder.node))
             {
+                // The operator would rather keep the items.
+                self.learn(&epoch.with_state(EpochState::Closed(Arc::default())));
+            } else if is_lost || now >= since + RETENTION {
                 self.learn(&epoch.written_off());
             } else if self.is_journal_out_of_reach(epoch)
                 && !epoch.was_missed_by(&self.processes)
@@ -609,6 +616,14 @@ impl Epochs {
             position < end_of(id.number)
                 && (position > end_of(id.number - 1) || self.contacts.contains_key(&id.writer.node))
         });
+    }
+
+    /// The nodes that may still have the journal of an epoch.
+    fn journal_holders(&self, epoch: &Epoch) -> impl Iterator<Item = NodeId> {
+        let may_have_it = |&holder: &ProcessId| {
+            !self.is_replaced(holder) && !self.dismissed.contains(&holder.node)
+        };
+        epoch.journal_holders().filter(may_have_it).map(|holder| holder.node)
     }
 
     /// Whether neither the writer of an epoch nor its witness is there to send the journal.
@@ -811,18 +826,43 @@ impl Epochs {
         self.quarantined_since.is_some() || self.contacts.iter().any(is_quarantined)
     }
 
+    /// Sets the nodes that are gone for good, so that no item stays hidden for them.
+    pub fn set_dismissed(&mut self, nodes: &BTreeSet<NodeId>) {
+        if self.dismissed != *nodes {
+            self.dismissed.clone_from(nodes);
+            self.stir();
+        }
+    }
+
+    /// The nodes that are down, and for which this one hides items.
+    #[must_use]
+    pub fn awaited_nodes(&self) -> BTreeSet<NodeId> {
+        let hides = |epoch: &&Epoch| {
+            epoch.state == EpochState::Abandoned
+                && (epoch.was_missed_by(&self.processes)
+                    || self.bridged.get(&epoch.id).is_some_and(|bridge| bridge.is_hiding))
+        };
+        let holders =
+            self.log.last_of_each().filter(hides).flat_map(|epoch| self.journal_holders(epoch));
+        let awaited = holders.chain(self.awaited_in_quarantine.iter().copied());
+        awaited.filter(|node| *node != self.me.node && !self.contacts.contains_key(node)).collect()
+    }
+
     fn try_to_leave_quarantine(&mut self, now: Timestamp) {
         if let Some(since) = self.quarantined_since {
             let own = self.draft();
             let reports: Vec<&EpochReport> = self.answers().chain([&own]).collect();
             // A node without a timeline has never served, and has nothing to lose.
-            let end = self
-                .timeline
-                .map_or(QuarantineEnd::GiveUp, |_| QuarantineEnd::of(self.timeline, &reports));
+            let end = self.timeline.map_or(QuarantineEnd::GiveUp, |_| {
+                QuarantineEnd::of(self.timeline, &reports, &self.dismissed)
+            });
             let dropped = match end {
                 QuarantineEnd::Release => Some(SlotList::default()),
-                QuarantineEnd::Wait if now < since + RETENTION => return,
-                QuarantineEnd::Wait | QuarantineEnd::GiveUp => {
+                QuarantineEnd::Wait(nodes) if now < since + RETENTION => {
+                    self.awaited_in_quarantine = nodes;
+                    return;
+                }
+                QuarantineEnd::Wait(_) | QuarantineEnd::GiveUp => {
                     self.timeline = self.timeline.map(|Timeline(before)| {
                         Timeline(now.unix_ms().max(before.saturating_add(1)))
                     });
@@ -831,6 +871,7 @@ impl Epochs {
             };
             self.cleanups.push(Cleanup::Settle(CleanupCause::Quarantine, Arc::default(), dropped));
             self.quarantined_since = None;
+            self.awaited_in_quarantine.clear();
         }
         let current = self
             .answers()

@@ -47,6 +47,7 @@ impl ClusterReport {
             .collect();
         found.sort();
         let mut problems = down_members(&self.members);
+        problems.extend(awaited_members(&self.members));
         for alike in found.chunk_by(|(one, _), (other, _)| one.is_like(other)) {
             let (mildest, _) = &alike[0];
             let mut names: Vec<&str> = alike.iter().map(|&(_, name)| name).collect();
@@ -201,6 +202,26 @@ pub(super) fn end_of_grace(members: &[MemberReport], names: &[&str]) -> String {
     }
 }
 
+/// The nodes that are down, and without which others cannot go on.
+fn awaited_members(members: &[MemberReport]) -> Option<Problem> {
+    let awaited = members.iter().filter(|member| member.awaited);
+    let names: Vec<&str> = awaited.map(MemberReport::display_name).collect();
+    let message = match names[..] {
+        [] => return None,
+        [name] => format!(
+            "{name} is down, and the cluster is waiting for it: start it, or run `ringcached dismiss \
+             {name}` if it is gone for good. Keys that it was the last to write may then have older values"
+        ),
+        _ => format!(
+            "{} are down, and the cluster is waiting for them: start them, or run `ringcached dismiss` \
+             with their names if they are gone for good. Keys that they were the last to write may then \
+             have older values",
+            listed(&names)
+        ),
+    };
+    Some(Problem::warning(message).about(&names))
+}
+
 /// The nodes that went down unannounced. The advice depends on whether they still own keys.
 fn down_members(members: &[MemberReport]) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -209,7 +230,9 @@ fn down_members(members: &[MemberReport]) -> Vec<Problem> {
     let mut removed = Vec::new();
     let mut newcomers = Vec::new();
     let mut shortest_s = f64::INFINITY;
-    for member in members.iter().filter(|member| member.state == MemberState::Down) {
+    for member in
+        members.iter().filter(|member| member.state == MemberState::Down && !member.awaited)
+    {
         let name = member.display_name();
         if member.dismissed {
             dismissed.push(name);

@@ -252,8 +252,8 @@ impl ClusterReport {
         let names: Vec<&str> =
             self.members.iter().filter(hides).map(MemberReport::display_name).collect();
         let message = format!(
-            "older items on {} miss, because a node that is down may have overwritten them: bring \
-             it back within 10 minutes to keep them",
+            "older items on {} miss, because a node that is down may have overwritten them. They are \
+             dropped after 10 minutes",
             listed(&names)
         );
         (!names.is_empty()).then(|| Problem::warning(message).about(&names))

@@ -166,6 +166,23 @@ fn a_node_that_is_down_is_shown_with_the_time_that_it_has_left() {
 }
 
 #[test]
+fn a_node_that_the_cluster_waits_for_is_named_with_the_risk_of_dismissing_it() {
+    let message = "c is down, and the cluster is waiting for it: start it, or run `ringcached dismiss c` \
+                   if it is gone for good. Keys that it was the last to write may then have older values";
+    expect(Degraded, &[message], |cluster| {
+        cluster.members[2] = MemberReport { awaited: true, ..member("c", "down", "serving") };
+    });
+}
+
+#[test]
+fn a_joining_node_says_what_it_waits_for() {
+    expect(Healthy, &["b does not serve yet: it waits for its items (a and c)"], |cluster| {
+        report(cluster, 1).wait_reason = Some("for its items".into());
+        report(cluster, 1).waits_for = vec!["a".into(), "c".into()];
+    });
+}
+
+#[test]
 fn nobody_is_told_to_restart_a_dismissed_node() {
     let message = "c is down, and was dismissed or replaced. Its keys move to other nodes";
     expect(Degraded, &[message], |cluster| {

@@ -185,6 +185,7 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
             r"\x03\x00\x00\x00\x08\x00\x00",
         ),
         (Message::FormerRing(b"ring"), r"\x06\x00\x00\x00\x1e\x04ring"),
+        (Message::Departures(b"[]"), r"\x04\x00\x00\x00 \x02[]"),
         (Message::RingsWanted, r"\x01\x00\x00\x00\x1f"),
     ]
 }

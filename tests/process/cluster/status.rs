@@ -40,7 +40,9 @@ fn a_dead_node_stays_listed_until_it_is_dismissed() {
         let (code, message) = dismiss(&cluster[0], name);
         assert!(code == 2 && message.contains(advice), "{message}");
     }
-    assert_eq!(dismiss(&cluster[0], dead), (0, format!("Dismissed {dead}\n")));
+    let (code, message) = dismiss(&cluster[0], dead);
+    assert!(code == 0 && message.starts_with(&format!("Dismissed {dead}\n")), "{message}");
+    assert!(message.contains("may have older values"), "{message}");
     wait_until("the other node learns of it by itself", || member_up(&cluster[1], dead).is_none());
     for node in &cluster {
         wait_for_status(node, "HEALTHY", " 2 members ");
@@ -49,12 +51,26 @@ fn a_dead_node_stays_listed_until_it_is_dismissed() {
 
 #[test]
 #[ignore = "full suite"]
-fn a_dismissed_node_that_still_owns_keys_is_not_expected_back() {
+fn a_dismissal_ends_the_grace_period() {
     let mut cluster = Cluster::builder().nodes(2).profile("local").grace("1h").start();
     drop(cluster.pop());
     wait_for_status(&cluster[0], "DEGRADED", "restart it if you can");
     assert_eq!(dismiss(&cluster[0], "node-1").0, 0);
-    wait_for_status(&cluster[0], "DEGRADED", "was dismissed or replaced");
+    wait_for_status(&cluster[0], "HEALTHY", " 1 member ");
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_only_warm_files_know_of_is_named_and_can_be_dismissed() {
+    let mut cluster = Cluster::builder().nodes(3).profile("local").warm_file().start();
+    cluster[0].connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    (0..3).for_each(|_| drop(cluster.remove(0).stop()));
+    (0..2).for_each(|number| cluster.start_node(number));
+    wait_for_status(&cluster[0], "DEGRADED", "run `ringcached dismiss node-2`");
+    cluster[1].connect().ask("get k\r\n", "END\r\n");
+    assert_eq!(dismiss(&cluster[0], "node-2").0, 0);
+    wait_for_status(&cluster[0], "HEALTHY", " 2 members ");
+    cluster[1].connect().ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
 }
 
 /// The metrics are read last, because unlike `status` they ask no other node.

@@ -1,6 +1,7 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::harness::world::World;
+use ringcached_cluster::NodeInfo;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, Meta, ReplicatedBody, ReplicatedItem, Timestamp, Version,
@@ -23,6 +24,7 @@ pub(crate) struct Snapshot {
     forgotten: Vec<Version>,
     namespaces: Option<Box<NamespaceTable>>,
     ring: Option<Ring>,
+    members: Vec<NodeInfo>,
     epochs: Option<Vec<u8>>,
     outbox: Option<Vec<u8>>,
     removals: Vec<u8>,
@@ -72,6 +74,7 @@ impl World {
             .map(|slot| store.replica().forgotten().highest(slot))
             .collect();
         snapshot.namespaces = Some(store.namespaces().into());
+        snapshot.members = up.controller.save_members();
         snapshot.ring = up.controller.save_ring();
         snapshot.epochs =
             Some(ringcached_recovery::epochs::encode_epochs(&up.controller.save_epochs()));
@@ -89,6 +92,10 @@ impl Snapshot {
 
     pub(crate) fn ring(&self) -> Option<Ring> {
         self.ring.clone()
+    }
+
+    pub(crate) fn members(&self) -> Vec<NodeInfo> {
+        self.members.clone()
     }
 
     pub(crate) fn epochs(&self) -> Option<EpochReport> {

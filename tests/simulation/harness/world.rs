@@ -468,6 +468,7 @@ impl World {
         ControllerConfig {
             layout,
             saved_ring: snapshot.ring(),
+            saved_members: snapshot.members(),
             grace: Duration::from_millis(self.grace_ms),
             seeds: Seeds {
                 addresses: seeds.iter().copied().collect(),

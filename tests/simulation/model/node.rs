@@ -403,6 +403,7 @@ impl ModelNode {
         }
         let live = self.live_nodes(me);
         let owners = OwnerInput {
+            dismissed: &std::collections::BTreeSet::new(),
             me: &self.info(me),
             members: &self.members(),
             live: &live,

@@ -6,6 +6,7 @@ pub(crate) mod catch_up;
 pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
 pub(crate) mod deadline;
+mod dismissal;
 mod failover;
 mod faults_in_partition;
 mod former_slots;

@@ -2,7 +2,6 @@
 //! handles both.
 
 mod alone;
-mod dismissals;
 mod events;
 mod lanes;
 mod log_lines;
@@ -15,7 +14,6 @@ use crate::shutdown::Shutdown;
 use crate::warm::SavedClusterState;
 use crate::wiring::NodeParts;
 use alone::Standalone;
-use dismissals::Dismissals;
 use events::{ControlEvent, EventQueue};
 use lanes::{BoundLanes, bind_lanes};
 use log_lines::{
@@ -289,14 +287,11 @@ pub(crate) struct ControlLoop {
     check_seeds_at: Instant,
     /// The next tick begins no earlier.
     rest_until: Instant,
-    /// How many peers this node has asked for the list of dead nodes since it started.
-    peers_asked: usize,
     config: ClusterConfig,
     /// Wakes when the secrets are replaced.
     secrets: watch::Receiver<HeldSecrets<Secret>>,
     log: NodeLog,
     saved: SavedControl,
-    dismissals: Dismissals,
     peers: Arc<Peers>,
     journal: Arc<JournalQueue<JournalWait>>,
     readers: Arc<Readers>,
@@ -339,7 +334,8 @@ impl ControlLoop {
         let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
         let state = if serves { NodeState::Serving } else { NodeState::Joining };
         let info = start.info(&config, state, address, control_links.local_addr().port());
-        let SavedClusterState { ring, epochs } = std::mem::take(&mut *start.saved.locked());
+        let SavedClusterState { ring, members, epochs } =
+            std::mem::take(&mut *start.saved.locked());
         let is_warm = node.replication.store.stats().items > 0;
         let info =
             NodeInfo { is_warm, saved_ring: ring.as_ref().map_or(0, Ring::fingerprint), ..info };
@@ -354,7 +350,8 @@ impl ControlLoop {
             ProcessWatch::start(me, watch_listener, &config.keyring, &config.name, on_end);
         let gossip = start_gossip(&config, seal, &info, socket, &inbox, node)?;
         let thread = node.replication.threads.control();
-        let for_controller = controller_config(&config, &node.settings, &seed_search, ring);
+        let for_controller =
+            controller_config(&config, &node.settings, &seed_search, ring, members);
         let controller = node.controller(for_controller, info, epochs, thread);
         let (bulk, bulk_lane) = bulk;
         let transfer_thread =
@@ -373,12 +370,10 @@ impl ControlLoop {
             seed_search,
             check_seeds_at: Instant::now(),
             rest_until: Instant::now(),
-            peers_asked: 0,
             config,
             secrets,
             log,
             saved: start.saved,
-            dismissals: Dismissals::new(node),
             peers: Arc::clone(&node.replication.peers),
             journal: Arc::clone(&node.replication.journal),
             readers: Arc::clone(&node.replication.readers),
@@ -409,7 +404,6 @@ impl ControlLoop {
         let mut tick_at = Instant::now();
         let inbox = Arc::clone(&self.inbox);
         spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
-        spawn_local(self.dismissals.clone().keep_asking());
         loop {
             tokio::select! {
                 () = inbox.wait() => {
@@ -437,8 +431,11 @@ impl ControlLoop {
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
         }
         self.finish_batches().await;
-        let epochs = Some(self.controller.save_epochs());
-        *self.saved.locked() = SavedClusterState { ring: self.controller.save_ring(), epochs };
+        *self.saved.locked() = SavedClusterState {
+            ring: self.controller.save_ring(),
+            members: self.controller.save_members(),
+            epochs: Some(self.controller.save_epochs()),
+        };
         let Self { gossip, control_links, lanes, bulk, transfer_thread, .. } = self;
         gossip.leave().await;
         // All lanes stop at once, because each waits a little until its peers know of it.
@@ -534,10 +531,6 @@ impl ControlLoop {
                 ControlEvent::Linked(link) => {
                     log_failure(self.controller.handle_linked(&link));
                     self.link_lanes(&link);
-                    if self.peers_asked < dismissals::PEERS_ASKED_AT_START {
-                        self.peers_asked += 1;
-                        spawn_local(self.dismissals.clone().ask(link.node()));
-                    }
                 }
                 ControlEvent::Unlinked(link) => {
                     log_failure(self.controller.handle_unlinked(&link));
@@ -711,10 +704,12 @@ fn controller_config(
     settings: &Settings,
     seed_search: &SeedSearch,
     saved_ring: Option<Ring>,
+    saved_members: Vec<NodeInfo>,
 ) -> ControllerConfig {
     ControllerConfig {
         layout: config.layout(),
         saved_ring,
+        saved_members,
         grace: config.grace,
         seeds: seed_search.expected(&SeedsFound::default()),
         bootstrap_wait_all_met: seed_search.wait_all_met,

@@ -141,3 +141,26 @@ fn the_warm_restart_of_a_bridge_costs_its_contested_slots() {
     assert_eq!(model.run(&[(0, Stop)]), None);
     assert_eq!(model.hits(0), [0, 2]);
 }
+
+#[test]
+fn a_quarantine_names_the_node_that_has_not_returned_and_ends_with_its_dismissal() {
+    let mut model = Model::new(3, Flaw::None);
+    take_steps(&mut model, &[(0, Stop), (1, Stop), (2, Stop), (0, Start), (1, Start), SETTLE]);
+    assert_eq!((model.hits(0), model.awaited_by(0)), (vec![], vec![2]));
+    take_steps(&mut model, &[(1, Step::Dismiss(0b100)), SETTLE]);
+    assert_eq!((model.hits(0), model.awaited_by(0)), (vec![0, 1, 2, 3], vec![]));
+}
+
+#[test]
+fn a_lost_journal_is_awaited_until_its_writer_and_its_witness_are_dismissed() {
+    let mut model = Model::new(4, Flaw::None);
+    take_steps(
+        &mut model,
+        &[(0, Stall), SETTLE, (1, Stall), (2, Stall), SETTLE, (0, Start), SETTLE],
+    );
+    assert_eq!((model.hits(0), model.awaited_by(0)), (vec![], vec![1, 2]));
+    take_steps(&mut model, &[(0, Step::Dismiss(0b010)), SETTLE]);
+    assert_eq!((model.hits(0), model.awaited_by(0)), (vec![], vec![2]));
+    take_steps(&mut model, &[(0, Step::Dismiss(0b110)), SETTLE]);
+    assert_eq!((model.hits(0), model.awaited_by(0)), (vec![0, 1, 2, 3], vec![]));
+}

@@ -45,6 +45,8 @@ pub(super) enum Step {
     Settle(Set),
     Evict(usize),
     Trim,
+    /// An operator tells it that these nodes are gone for good.
+    Dismiss(Set),
     Wait(Duration),
     Stall,
     /// It stops with a warm file. The first one is also kept as a snapshot.
@@ -263,6 +265,11 @@ impl Model {
         (0..KEYS).filter(|&key| self.nodes[node].visible()[key] > 0).collect()
     }
 
+    /// The nodes for which one hides its items.
+    pub(super) fn awaited_by(&self, node: usize) -> Vec<u64> {
+        self.nodes[node].epochs.awaited_nodes().into_iter().map(|node| node.0).collect()
+    }
+
     fn serves_older_than(&self, writes: Versions) -> bool {
         self.nodes
             .iter()
@@ -306,6 +313,11 @@ impl Model {
             Step::Fill => self.fill(at),
             Step::ReceiveItems => self.receive_items(at),
             Step::Evict(key) => self.nodes[at].items[key] = 0,
+            Step::Dismiss(nodes) => {
+                let dismissed =
+                    (0..self.nodes.len()).filter(|&node| has(nodes, node)).map(id).collect();
+                self.nodes[at].epochs.set_dismissed(&dismissed);
+            }
             Step::Trim => self.nodes[at].epochs.trim(0, 0),
         }
         self.advance(at);
