@@ -49,6 +49,8 @@ pub struct NodeInfo {
     pub is_warm: bool,
     /// The fingerprint of the ring in its warm file. Zero if it started without one.
     pub saved_ring: u64,
+    /// Whether it writes a warm file when it stops.
+    pub keeps_items: bool,
     /// The flush floor: items up to this version were flushed.
     pub flush_floor: Version,
     /// The release that the node runs.

@@ -241,10 +241,10 @@ impl Members {
     pub fn forget(
         &mut self,
         now: Duration,
-        grace: impl Fn(NodeId) -> Duration,
+        grace: impl Fn(NodeId, &Member) -> Duration,
     ) -> Vec<MemberChange> {
         let long_down = |node, member: &Member| match member.liveness {
-            Liveness::Down { since } => now.saturating_sub(since) > grace(node),
+            Liveness::Down { since } => now.saturating_sub(since) > grace(node, member),
             Liveness::Alive | Liveness::Suspect => false,
         };
         let forgotten = self.all.iter().filter(|&(&node, member)| long_down(node, member));
@@ -368,6 +368,7 @@ pub(super) mod tests {
             serves_since: 0,
             is_warm: false,
             saved_ring: 0,
+            keeps_items: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,
@@ -469,8 +470,8 @@ pub(super) mod tests {
         let mut members = Members::new();
         members.apply(&MemberEvent::Down(notice(1, 5, 0)), NOW);
         members.apply(&MemberEvent::Alive(notice(2, 5, 0)), NOW);
-        assert!(members.forget(2 * NOW, |_| NOW).is_empty());
-        let forgotten = members.forget(2 * NOW + Duration::from_millis(1), |_| NOW);
+        assert!(members.forget(2 * NOW, |_, _| NOW).is_empty());
+        let forgotten = members.forget(2 * NOW + Duration::from_millis(1), |_, _| NOW);
         assert_eq!(forgotten.len(), 1);
         assert_eq!(
             (forgotten[0].node, forgotten[0].what),

@@ -17,12 +17,18 @@ pub struct Membership {
     /// How long a node may be down before it is forgotten.
     grace: Duration,
     members: Members,
-    /// Nodes that announced their shutdown, with their generations.
-    shut_down: BTreeMap<NodeId, u64>,
+    shut_down: BTreeMap<NodeId, AnnouncedShutdown>,
     /// Nodes that are down, and whose processes this node has seen end.
     exited: BTreeSet<NodeId>,
     dismissed: BTreeSet<NodeId>,
     has_forgotten_any: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct AnnouncedShutdown {
+    generation: u64,
+    /// How many items this node had ever stored by then.
+    stored_before: u64,
 }
 
 impl Membership {
@@ -55,8 +61,31 @@ impl Membership {
     }
 
     /// Forgets the nodes that have been down for longer than the grace period, or have been dismissed.
-    pub fn forget_expired(&mut self, now: Timestamp) -> Vec<MemberChange> {
-        let grace = |node| if self.dismissed.contains(&node) { Duration::ZERO } else { self.grace };
+    ///
+    /// One that has stopped with a warm file stays for as long as nothing is written, which shows in the
+    /// number of items that this node has ever `stored`. Its file is a complete copy until then, and making
+    /// another one would evict items.
+    pub fn forget_expired(
+        &mut self,
+        now: Timestamp,
+        stored: impl Fn() -> u64,
+    ) -> Vec<MemberChange> {
+        let grace = |node, member: &Member| {
+            let shutdown = self
+                .shut_down
+                .get(&node)
+                .filter(|shutdown| shutdown.generation == member.generation);
+            let keeps_items = member.current_info().is_some_and(|info| info.keeps_items);
+            if self.dismissed.contains(&node) {
+                Duration::ZERO
+            } else if keeps_items
+                && shutdown.is_some_and(|shutdown| shutdown.stored_before == stored())
+            {
+                Duration::MAX
+            } else {
+                self.grace
+            }
+        };
         self.members.forget(now.since(self.started), grace)
     }
 
@@ -92,9 +121,10 @@ impl Membership {
         self.members.make_down_refutable();
     }
 
-    /// Records that this generation of a node has announced its shutdown.
-    pub fn mark_shutting_down(&mut self, node: NodeId, generation: u64) {
-        self.shut_down.insert(node, generation);
+    /// Records that this generation of a node has announced its shutdown. This node has ever `stored` that
+    /// many items.
+    pub fn mark_shutting_down(&mut self, node: NodeId, generation: u64, stored: u64) {
+        self.shut_down.insert(node, AnnouncedShutdown { generation, stored_before: stored });
     }
 
     /// All known nodes.
@@ -112,7 +142,7 @@ impl Membership {
     /// The generation in which a node has announced its shutdown.
     #[must_use]
     pub fn shutdown_generation(&self, node: NodeId) -> Option<u64> {
-        self.shut_down.get(&node).copied()
+        self.shut_down.get(&node).map(|shutdown| shutdown.generation)
     }
 
     /// Whether a node has announced its shutdown in its present generation.

@@ -42,7 +42,7 @@ pub enum DrainOutcome {
     HandedOver,
     /// Other nodes have copies of all items. This node keeps its slots.
     Covered,
-    /// There is no other node that could take over, or only a minority, which is less safe than the warm file.
+    /// Some items are on no other live node. There is none that could take over, or the warm file is safer.
     Alone,
     /// There is no other node, and this one has no items.
     Empty,

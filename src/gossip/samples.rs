@@ -31,6 +31,7 @@ pub(crate) fn info(node: u64) -> NodeInfo {
         serves_since: 0,
         is_warm: false,
         saved_ring: 0,
+        keeps_items: false,
         flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
         fitness: Fitness::Fit,

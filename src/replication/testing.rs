@@ -103,6 +103,7 @@ pub fn info(node: NodeId) -> NodeInfo {
         serves_since: 0,
         is_warm: false,
         saved_ring: 0,
+        keeps_items: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

@@ -50,6 +50,7 @@ struct EncodedNodeInfo<'a> {
     serves_since: u64,
     is_warm: bool,
     saved_ring: u64,
+    keeps_items: bool,
     flush_floor: u64,
     build: &'a str,
     fitness: EncodedFitness,
@@ -153,6 +154,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             serves_since: info.serves_since,
             is_warm: info.is_warm,
             saved_ring: info.saved_ring,
+            keeps_items: info.keeps_items,
             flush_floor: info.flush_floor.0,
             build: &info.build,
             fitness: match info.fitness {
@@ -193,6 +195,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             serves_since: encoded.serves_since,
             is_warm: encoded.is_warm,
             saved_ring: encoded.saved_ring,
+            keeps_items: encoded.keeps_items,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
             fitness: match encoded.fitness {
@@ -253,6 +256,7 @@ mod tests {
             serves_since: 4,
             is_warm: true,
             saved_ring: 3,
+            keeps_items: true,
             flush_floor: Version(9),
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
@@ -274,7 +278,8 @@ mod tests {
             &[1, 1],                             // admin: an IPv6 address
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4], // zone, weight, state, serves since
-            &[1, 3, 9, 1, b'b'], // warm, saved ring, floor, build
+            &[1, 3, 1],          // warm, saved ring, keeps items
+            &[9, 1, b'b'],       // floor, build
             &[2, 1],             // fitness
             &[2, 5, 6],          // secrets
             &[8, 3, 1],          // configured settings
@@ -301,6 +306,7 @@ mod tests {
             serves_since: u64::MAX,
             is_warm: true,
             saved_ring: u64::MAX,
+            keeps_items: true,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),

@@ -302,6 +302,7 @@ fn info(number: usize) -> NodeInfo {
         serves_since: 0,
         is_warm: false,
         saved_ring: 0,
+        keeps_items: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

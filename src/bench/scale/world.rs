@@ -395,6 +395,7 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         serves_since: 0,
         is_warm: false,
         saved_ring: 0,
+        keeps_items: false,
         flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
         fitness: Fitness::Fit,

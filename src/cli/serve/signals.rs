@@ -21,7 +21,9 @@ fn log_outcome(outcome: Option<DrainOutcome>, grace: Duration, keeps_memory: boo
             grace.as_secs()
         ),
         Some(DrainOutcome::Empty) => info!("there is no data to hand over"),
-        Some(DrainOutcome::Alone) if keeps_memory => info!("no other node can take the data"),
+        Some(DrainOutcome::Alone) if keeps_memory => info!(
+            "some items are on no other live node: they stay in the warm file, and miss until this node is back"
+        ),
         Some(DrainOutcome::Alone) => warn!(
             "no other node is up, so this node's data is lost: --warm-file would keep it over a \
              restart"

@@ -1,7 +1,7 @@
 //! A stop or a drain: the node first hands over data that others need, and serves until then.
 //!
 //! A node that drains leaves for good and hands over all its slots. A node that stops keeps its
-//! slots, and hands over only data that no other live node has. It first announces that it stops,
+//! slots, and hands over only data that no other live node has, unless it has a warm file. It first announces that it stops,
 //! and checks the copies of the others after they have answered. So if two nodes stop at once, at
 //! least one knows of the other, and does not rely on its copies.
 
@@ -130,8 +130,8 @@ impl Leaver {
         others.all(|node| !stays(node, membership)).then(|| self.outcome_alone())
     }
 
-    /// The outcome of a requested stop, once the node may end. It drains instead if some of its slots
-    /// have no other owner that could keep their data.
+    /// The outcome of a requested stop, once the node may end. Without a warm file, it drains instead if
+    /// some of its slots have no other owner that could keep their data.
     fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
         let membership = known.membership();
         let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
@@ -163,7 +163,8 @@ impl Leaver {
         if reader.view().each_slot_has_another(known.me(), may_have_data) {
             return None;
         }
-        if is_alone {
+        // A drain into nodes that are full would evict their items, and they may be the next to stop.
+        if is_alone || self.drain.keeps_memory() {
             return Some(DrainOutcome::Alone);
         }
         self.drain.begin(HandOverScope::Drain);

@@ -110,14 +110,18 @@ impl OwnState {
         &mut self,
         secrets: HeldSecrets<SecretId>,
         settings: ClusterSettings,
+        keeps_items: bool,
         out: &mut EffectQueue,
     ) -> bool {
-        let is_known = secrets == self.info.secrets && settings == self.info.configured;
+        let is_known = secrets == self.info.secrets
+            && settings == self.info.configured
+            && keeps_items == self.info.keeps_items;
         if is_known || self.has_called() {
             return false;
         }
         self.info.secrets = secrets;
         self.info.configured = settings;
+        self.info.keeps_items = keeps_items;
         self.gossip(out);
         true
     }

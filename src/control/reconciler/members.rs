@@ -56,7 +56,8 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         let dismissed = self.status.review_departures(&self.known, out);
         self.known.membership_mut().set_dismissed(dismissed);
-        let changes = self.known.membership_mut().forget_expired(now);
+        let changes =
+            self.known.membership_mut().forget_expired(now, || self.store.stats().total_items);
         self.apply_member_changes(changes, out)
     }
 
@@ -163,7 +164,11 @@ impl Reconciler {
 
     /// Records that a node shuts down. The next view sends it no more copies.
     pub(crate) fn mark_shutting_down(&mut self, peer: NodeGeneration) {
-        self.known.membership_mut().mark_shutting_down(peer.node, peer.generation);
+        self.known.membership_mut().mark_shutting_down(
+            peer.node,
+            peer.generation,
+            self.store.stats().total_items,
+        );
     }
 
     /// Greets the nodes that went down, if that is due. `live` counts the other live nodes.

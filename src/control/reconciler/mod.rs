@@ -15,6 +15,7 @@ mod view_publisher;
 use crate::change::{Change, NextPhase};
 use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
+use crate::draining::DrainHandle;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::failover::Takeover;
 use crate::knowledge::Knowledge;
@@ -57,6 +58,7 @@ pub(crate) struct Reconciler {
     repairs: Arc<Repairs>,
     flushes: Arc<Flushes>,
     configuration: Arc<NodeConfiguration>,
+    drain: DrainHandle,
     router: Rc<Router>,
     known: Knowledge,
     /// Work that must end before the lifecycle goes on.
@@ -125,6 +127,7 @@ impl Reconciler {
             transfers: RingTransfers::new(router, &parts.repairs, &parts.namespaces),
             fallback: Fallback::default(),
             rediscovery: Rediscovery::new(config.rediscovery_period),
+            drain: control.drain.clone(),
             router: Rc::clone(router),
             store: Arc::clone(&parts.store),
             clock: Arc::clone(&parts.clock),

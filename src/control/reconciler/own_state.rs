@@ -92,14 +92,19 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Tells the other nodes which secrets and settings this one has in its files.
+    /// Tells the other nodes which secrets and settings this one has in its files, and whether it has a warm file.
     pub(crate) fn announce_configuration(
         &mut self,
         secrets: HeldSecrets<SecretId>,
         out: &mut EffectQueue,
     ) {
         let settings = self.configuration.configured_settings();
-        if self.known.own_mut().gossip_configuration(secrets, settings, out) {
+        if self.known.own_mut().gossip_configuration(
+            secrets,
+            settings,
+            self.drain.keeps_memory(),
+            out,
+        ) {
             self.publish_overview();
         }
     }

@@ -307,6 +307,7 @@ mod tests {
             serves_since: START_MS,
             is_warm: false,
             saved_ring: 0,
+            keeps_items: false,
             flush_floor: Version::ZERO,
             build: "0.1.0".into(),
             fitness: Fitness::Fit,

@@ -193,12 +193,12 @@ impl MemberFault {
     }
 }
 
-/// When the first of the named members loses its keys, as in "in 25 s".
-pub(super) fn end_of_grace(members: &[MemberReport], names: &[&str]) -> String {
+/// When the first of the named members loses its keys, as in "in 25 s", or else `overdue`.
+pub(super) fn end_of_grace(members: &[MemberReport], names: &[&str], overdue: &str) -> String {
     let down = members.iter().filter(|member| names.contains(&member.display_name()));
     match down.filter_map(|member| member.grace_left_s).reduce(f64::min) {
         Some(left_s) => format!("in {}", span(left_s.ceil())),
-        None => "as soon as possible after --grace".to_owned(),
+        None => overdue.to_owned(),
     }
 }
 
@@ -261,7 +261,11 @@ fn down_members(members: &[MemberReport]) -> Vec<Problem> {
             "is down: restart it if you can. Its keys move to other nodes",
             "are down: restart them if you can. Their keys move to other nodes",
         );
-        let message = format!("{} {advice} {}", listed(&owners), end_of_grace(members, &owners));
+        let message = format!(
+            "{} {advice} {}",
+            listed(&owners),
+            end_of_grace(members, &owners, "as soon as possible after --grace")
+        );
         problems.push(Problem::warning(message).about(&owners));
     }
     if !dismissed.is_empty() {
@@ -270,8 +274,7 @@ fn down_members(members: &[MemberReport]) -> Vec<Problem> {
             "is down, and was dismissed or replaced. Its keys move to other nodes",
             "are down, and were dismissed or replaced. Their keys move to other nodes",
         );
-        let message =
-            format!("{} {fate} {}", listed(&dismissed), end_of_grace(members, &dismissed));
+        let message = format!("{} {fate} as soon as possible", listed(&dismissed));
         problems.push(Problem::warning(message).about(&dismissed));
     }
     let time = span(shortest_s);

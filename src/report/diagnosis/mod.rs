@@ -189,7 +189,11 @@ impl ClusterReport {
             "was stopped. Unless it comes back, its keys will get new owners",
             "were stopped. Unless they come back, their keys will get new owners",
         );
-        let when = members::end_of_grace(&self.members, &stopped);
+        let when = members::end_of_grace(
+            &self.members,
+            &stopped,
+            "once the cache is written to after --grace",
+        );
         let message = format!(
             "{} {rest} {when}. Wait for HEALTHY before stopping another node",
             listed(&stopped)

@@ -27,6 +27,7 @@ fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         serves_since: 0,
         is_warm: false,
         saved_ring: 0,
+        keeps_items: false,
         flush_floor: Version::ZERO,
         build: "b".into(),
         fitness: Fitness::Fit,

@@ -547,6 +547,7 @@ impl World {
             serves_since: 0,
             is_warm: false,
             saved_ring: 0,
+            keeps_items: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

@@ -466,6 +466,7 @@ impl Peer {
             serves_since,
             is_warm: false,
             saved_ring: 0,
+            keeps_items: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

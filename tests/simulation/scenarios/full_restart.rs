@@ -3,6 +3,7 @@
 //! The clusters have grown one node at a time, so a ring that is founded anew would have other owners.
 
 use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_cluster::RingPhase;
@@ -207,4 +208,69 @@ fn nodes_may_stop_in_any_phase_of_a_join() {
 #[ignore = "full suite"]
 fn nodes_may_stop_in_any_phase_of_a_drain() {
     assert_nothing_lost(in_each_phase(Activity::Drain));
+}
+
+/// Fills five nodes, stops them one after another, and starts them again. Returns the keys that have hit
+/// before, and those that hit afterwards.
+fn hits_around_a_slow_stop(seed: u64, pause_ms: u64) -> [Vec<usize>; 2] {
+    const FILLER_KEYS: usize = 1200;
+    let hits = |world: &mut World| {
+        let requests = (0..FILLER_KEYS).map(|key| format!("mg {key} u\r\n")).collect::<Vec<_>>();
+        let answer = ask(world, &mut Client::new(0), &requests.concat());
+        (0..).zip(answer.lines()).filter(|&(_, line)| line == "HD").map(|(key, _)| key).collect()
+    };
+    let plan =
+        Plan { nodes: MEMBERS, conditions: Conditions::Full, grace_ms: 5000, ..Plan::DEFAULT };
+    let mut world = World::new(seed, &plan);
+    wait_until_settled(&mut world, seed, "at the start");
+    for key in 0..FILLER_KEYS {
+        ask(&mut world, &mut Client::new(0), &format!("ms {key} 7000\r\n{:7000}\r\n", ""));
+    }
+    let before = hits(&mut world);
+    let mut nodes: Vec<usize> = (0..MEMBERS).collect();
+    shuffle(&mut world, &mut nodes);
+    for &node in &nodes {
+        world.stop_warm(node);
+        wait_until(&mut world, "the stop", |world| !world.is_up(node));
+        advance(&mut world, pause_ms);
+    }
+    shuffle(&mut world, &mut nodes);
+    nodes.iter().for_each(|&node| world.start_warm(node));
+    wait_until_settled(&mut world, seed, "after the restart");
+    [before, hits(&mut world)]
+}
+
+fn assert_a_slow_stop_loses_nothing(seed: u64, pause_ms: u64) {
+    let [before, after] = hits_around_a_slow_stop(seed, pause_ms);
+    let lost = before.iter().filter(|key| !after.contains(key)).count();
+    assert!(before.len() > 1000 && lost == 0, "{lost} of {} are lost", before.len());
+}
+
+#[test]
+fn full_nodes_may_stop_one_after_another() {
+    assert_a_slow_stop_loses_nothing(0, 500);
+}
+
+/// The longest pause outlasts the grace period, and all of them together outlast the journals.
+#[test]
+#[ignore = "full suite"]
+fn full_nodes_may_stop_at_any_pace() {
+    for (seed, pause_ms) in (crate::seeds().start..).zip([0, 3000, 20_000, 200_000]) {
+        assert_a_slow_stop_loses_nothing(seed, pause_ms);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_with_a_warm_file_loses_its_keys_once_the_cache_is_written_to() {
+    let owners = |world: &World| {
+        world.nodes[0].up.as_ref().unwrap().controller.save_ring().unwrap().nodes().len()
+    };
+    let mut world = World::new(0, &Plan { grace_ms: 1000, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 0, "at the start");
+    world.stop_warm(2);
+    advance(&mut world, 5000);
+    assert_eq!(owners(&world), 3);
+    assert_eq!(ask_for_each_key(&mut world, 0, |key| format!("ms {key} 0\r\n\r\n")), KEYS);
+    wait_until(&mut world, "its removal", |world| owners(world) == 2);
 }

@@ -258,6 +258,7 @@ impl NodeStart {
             serves_since: if state == NodeState::Serving { self.generation } else { 0 },
             is_warm: false,
             saved_ring: 0,
+            keeps_items: false,
             flush_floor: Version::ZERO,
             build: BUILD.into(),
             fitness: Fitness::Fit,
