@@ -131,6 +131,7 @@ pub(crate) fn recovery_handles(parts: &ReplicationParts) -> RecoveryHandles<Jour
         journal: Arc::clone(&parts.journal),
         trust: Arc::clone(&parts.trust),
         purges: Arc::clone(&parts.repairs.purges),
+        hold: Arc::clone(&parts.hold),
         watch_writes: Box::new(move || {
             let mut barrier = work.barrier(None);
             Box::new(move || barrier.is_over())

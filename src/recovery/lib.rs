@@ -3,11 +3,13 @@
 //! [`epochs`] states them as a machine without I/O. [`Recovery`] drives that on the control thread: it
 //! reads the node's [`Situation`], hides and drops items, and returns [commands](RecoveryCommand) for the
 //! rest. Workers hand it the writes that some node misses through the [`JournalQueue`], ask [`Trust`]
-//! whose values to take, and pass values on through an [`Exporter`].
+//! whose values to take, pass values on through an [`Exporter`], and let clients wait in the
+//! [`ClientHold`].
 //!
 //! It must not know how a write is copied, or why the members and the ring change. It sends no message
 //! and starts no thread.
 
+mod client_hold;
 mod command;
 pub mod epochs;
 mod export;
@@ -22,6 +24,7 @@ mod recorder;
 mod situation;
 mod trust;
 
+pub use client_hold::ClientHold;
 pub use command::RecoveryCommand;
 pub use export::{ExportedItem, Exporter};
 pub use journal_queue::{JournalQueue, MissedWrites};

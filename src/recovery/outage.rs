@@ -1,5 +1,5 @@
 //! A node that has lost half of the owners cannot tell whether they have died, or whether it is cut off and
-//! they go on without it. Until it knows, it keeps its journals for them.
+//! they go on without it. Until it knows, it keeps its journals for them, and holds up new clients.
 
 use crate::epochs::RETENTION;
 use ringcached_cluster::Quorum;
@@ -52,6 +52,20 @@ pub(crate) struct LogUse {
     pub(crate) room_bytes: u64,
 }
 
+impl Census<'_> {
+    /// Whether at least half of the owners that may be running are silent.
+    pub(crate) fn has_lost_half(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        self.running().any(&is_silent)
+            && Quorum::among(self.running(), is_silent).is_at_least_half()
+    }
+
+    fn running(&self) -> impl Iterator<Item = NodeId> {
+        let may_run =
+            |&node: &NodeId| matches!((self.fate)(node), OwnerFate::Live | OwnerFate::Silent);
+        self.owners.iter().copied().filter(may_run)
+    }
+}
+
 impl Outage {
     /// The outage that there is now, given the one `before`.
     pub(crate) fn after(
@@ -61,19 +75,17 @@ impl Outage {
         now: Timestamp,
     ) -> Option<Self> {
         let &Census { owners, fate, present } = census;
-        let may_run = |&node: &NodeId| matches!(fate(node), OwnerFate::Live | OwnerFate::Silent);
-        let running = || owners.iter().copied().filter(may_run);
-        let silent = running().filter(|&node| fate(node) == OwnerFate::Silent).count();
-        let has_lost_half = silent > 0 && Quorum::of(silent, running().count()).is_at_least_half();
+        let is_silent = |node| fate(node) == OwnerFate::Silent;
+        let has_lost_half = census.has_lost_half(is_silent);
         let begin = || Self {
-            owners: running().collect(),
+            owners: census.running().collect(),
             is_minority: false,
             since: now,
             recorded_bytes_before: log.recorded_bytes,
         };
         let mut outage = before.or_else(|| has_lost_half.then(begin))?;
         outage.owners.retain(|&node| fate(node) != OwnerFate::Dismissed);
-        outage.is_minority |= Quorum::of(silent, owners.len()).is_more_than_half();
+        outage.is_minority |= Quorum::among(owners.iter().copied(), is_silent).is_more_than_half();
         let is_over = Quorum::of(present, outage.owners.len()).is_more_than_half()
             || now >= outage.since + CUT_OFF_RETENTION;
         (has_lost_half || !is_over).then_some(outage)

@@ -1,6 +1,7 @@
 //! Drives the [`Epochs`] of this node: opens one whenever its slots or the present nodes change, and
 //! carries their reports and cleanups to where they belong.
 
+use crate::client_hold::ClientHold;
 use crate::command::{Commands, RecoveryCommand};
 use crate::epochs::{
     EpochId, EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
@@ -37,6 +38,9 @@ const REVIEW_MS: u64 = 1000;
 /// The pause between two epochs that are opened only because the witness has failed.
 const RETRY_MS: u64 = 100;
 
+/// When a link is back, the kernel may take this long to ask for a neighbour's address again.
+const ARP_RETRY: Duration = Duration::from_secs(1);
+
 /// Records in which slots this node writes and without whom, and drops what others have written without it.
 pub struct Recovery<W> {
     handles: RecoveryHandles<W>,
@@ -58,8 +62,9 @@ pub struct Recovery<W> {
     opened_at: Timestamp,
     advanced_at: Timestamp,
     reviewed_at: Timestamp,
-    /// After a stall this long, the others may have gone on without this node.
-    stall_max: Duration,
+    detection_time: Duration,
+    /// How long nodes that are down take to answer, once the network lets them.
+    answer_time: Duration,
 }
 
 /// What recovery shares with the other threads.
@@ -71,18 +76,21 @@ pub struct RecoveryHandles<W> {
     pub journal: Arc<JournalQueue<W>>,
     pub trust: Arc<Trust>,
     pub purges: Arc<Purges>,
+    pub hold: Arc<ClientHold>,
     /// Begins to watch the writes that are in flight.
     pub watch_writes: Box<dyn Fn() -> WritesEnded>,
 }
 
 impl<W> Recovery<W> {
-    /// Begins with the epochs that were `saved` with the items of a warm file, if any.
+    /// Begins with the epochs that were `saved` with the items of a warm file, if any. The node greets those
+    /// that are down once in each `greeting_period`.
     #[must_use]
     pub fn new(
         handles: RecoveryHandles<W>,
         saved: Option<EpochReport>,
         info: &NodeInfo,
         detection_time: Duration,
+        greeting_period: Duration,
         now: Timestamp,
     ) -> Self {
         let mut epochs =
@@ -110,7 +118,8 @@ impl<W> Recovery<W> {
             opened_at: now,
             advanced_at: now,
             reviewed_at: now,
-            stall_max: detection_time * 3 / 4,
+            detection_time,
+            answer_time: ARP_RETRY + greeting_period,
         }
     }
 
@@ -269,7 +278,8 @@ impl<W> Recovery<W> {
         let out = &mut commands;
         self.purging.advance(out);
         let now = self.handles.clock.now();
-        if now >= mem::replace(&mut self.advanced_at, now) + self.stall_max {
+        // After a stall this long, the others may have gone on without this node.
+        if now >= mem::replace(&mut self.advanced_at, now) + self.detection_time * 3 / 4 {
             self.epochs.enter_quarantine(now);
         }
         let is_unheard = known.stage == Stage::ShuttingDown || known.me.fitness.is_withdrawn();
@@ -445,6 +455,23 @@ impl<W> Recovery<W> {
         let fate = &|node| known.fate_of(node);
         let census = Census { owners: &known.owners(), fate, present: self.presence.count() + 1 };
         self.outage = Outage::after(self.outage.take(), &census, self.log_use(), now);
+        let wait = match &self.outage {
+            // A node that is back has yet to tell of its journals.
+            Some(outage)
+                if outage.owners().any(|node| {
+                    known.membership.is_live(node) && !self.presence.is_present(node)
+                }) =>
+            {
+                Some(self.answer_time + self.detection_time)
+            }
+            Some(_) => Some(self.answer_time),
+            // The clients that are heard from now on won't have to wait once the outage begins.
+            None => {
+                let is_silent = |node| known.is_silent(node, self.detection_time, now);
+                census.has_lost_half(is_silent).then_some(Duration::ZERO)
+            }
+        };
+        self.handles.hold.set_wait(wait);
     }
 
     fn log_use(&self) -> LogUse {

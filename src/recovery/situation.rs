@@ -2,8 +2,10 @@
 
 use crate::outage::OwnerFate;
 use ringcached_calls::Peers;
-use ringcached_cluster::{ClusterView, Membership, NodeInfo, RingState};
+use ringcached_cluster::{ClusterView, Liveness, Membership, NodeInfo, RingState};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
+use std::time::Duration;
 
 /// The facts at one moment.
 #[derive(Clone, Copy)]
@@ -51,6 +53,15 @@ impl Situation<'_> {
     /// The nodes of the ring that is read.
     pub(crate) fn owners(&self) -> Vec<NodeId> {
         self.rings.into_iter().flat_map(RingState::read_nodes).map(|owner| owner.id).collect()
+    }
+
+    /// Whether a node is down or seems to be. Gossip may not have suspected it yet, so unanswered calls
+    /// count too.
+    #[must_use]
+    pub fn is_silent(&self, node: NodeId, detection_time: Duration, now: Timestamp) -> bool {
+        let member = self.membership.members().find(node);
+        member.is_some_and(|member| member.liveness != Liveness::Alive)
+            || self.peers.get(node).is_some_and(|peer| peer.is_silent(now - detection_time / 4))
     }
 
     pub(crate) fn fate_of(&self, node: NodeId) -> OwnerFate {

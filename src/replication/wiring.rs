@@ -19,8 +19,7 @@ use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::ReadFrom;
 use ringcached_connections::Budget;
 use ringcached_namespace::NamespaceList;
-use ringcached_recovery::JournalQueue;
-use ringcached_recovery::Trust;
+use ringcached_recovery::{ClientHold, JournalQueue, Trust};
 use ringcached_remotes::Remotes;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -68,6 +67,7 @@ pub struct ReplicationParts {
     pub authority: Arc<Authority>,
     pub work: WorkInFlight,
     pub trust: Arc<Trust>,
+    pub hold: Arc<ClientHold>,
     pub journal: Arc<JournalQueue<JournalWait>>,
     pub readers: Arc<Readers>,
     pub receipts: Arc<Receipts>,
@@ -118,6 +118,7 @@ impl ReplicationParts {
             authority: Arc::new(Authority::new(me, slots)),
             work: WorkInFlight::new(&batches, &peers),
             trust: Arc::default(),
+            hold: Arc::default(),
             receipts: Arc::new(Receipts::new(me, store.versions().version_time(clock.now()))),
             removals: Arc::new(PendingRemovals::new(&clock, &store)),
             workers: AtomicU64::new(0),

@@ -13,9 +13,8 @@ use lifecycle::{Join, Lifecycle, SyncedBy};
 use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
-    AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Liveness, Member,
-    MemberEvent, Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables,
-    choose_coordinator,
+    AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Member, MemberEvent,
+    Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Situation;
@@ -237,12 +236,8 @@ impl Knowledge {
     /// Whether more than half of the owners are silent, so that it is probably this node that is cut off.
     pub(crate) fn is_outnumbered(&self) -> bool {
         let owners = self.rings().map_or(&[][..], RingState::read_nodes);
-        // Gossip may not have suspected all of them yet, so unanswered calls count too.
-        let a_while_ago = self.clock.now() - self.detection_time / 4;
-        let is_silent = |node| {
-            self.members().find(node).is_some_and(|member| member.liveness != Liveness::Alive)
-                || self.peers.get(node).is_some_and(|peer| peer.is_silent(a_while_ago))
-        };
+        let is_silent =
+            |node| self.situation(false).is_silent(node, self.detection_time, self.clock.now());
         Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_more_than_half()
     }
 

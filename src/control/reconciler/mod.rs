@@ -95,6 +95,7 @@ impl Reconciler {
                 saved,
                 &info,
                 config.detection_time,
+                config.rediscovery_period,
                 started,
             ),
             known: Knowledge::new(

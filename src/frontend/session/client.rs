@@ -87,6 +87,14 @@ impl<'a> ClientContext<'a> {
         self.peer().socket_address()
     }
 
+    /// Whether its requests have to wait, because this node may have been cut off.
+    #[cold]
+    pub(super) fn is_held(self) -> bool {
+        let worker = self.worker();
+        let host = self.address().map(|address| address.ip());
+        worker.hold().holds(host, worker.rpc().deadline_ms(), worker.clock().now())
+    }
+
     /// The client, for a log line about its command. None if the log named it a moment ago.
     pub(super) fn requester(self, command: &str) -> Option<Requester> {
         self.front().requesters.find(command, self.address(), self.worker().clock().now())

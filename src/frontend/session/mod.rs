@@ -70,6 +70,8 @@ struct InputState {
     limits_version: u16,
     /// The input that is left arrived with a batch that has run into its deadline.
     is_overdue: bool,
+    /// The input waits, because this node may have been cut off.
+    is_held: bool,
     pressure: Pressure,
     lateness: Lateness,
     gate: Option<Box<Gate>>,
@@ -179,6 +181,9 @@ impl ConnectionHandler for Session {
         let before = out.len();
         let Progress { used, mut next } = if state.waiting.is_some() {
             Progress { used: 0, next: Next::Wait }
+        } else if client.worker().hold().is_on() && !input.is_empty() && client.is_held() {
+            state.is_held = true;
+            Progress { used: 0, next: Next::Wait }
         } else if !state.renew_gate(client) {
             return Progress { used: input.len(), next: Next::Close };
         } else if let Some((mux, client)) = state.mux(client) {
@@ -287,6 +292,12 @@ impl ConnectionHandler for Session {
     fn has_pending_output(&mut self, waker: &Waker) -> bool {
         if let Some(waiting) = &mut self.input.waiting {
             return waiting.is_ready(waker);
+        }
+        if self.input.is_held {
+            self.thread.worker.hold().wake_soon(waker);
+            self.input.is_held =
+                ClientContext::new(&self.thread, self.connection.as_deref()).is_held();
+            return !self.input.is_held;
         }
         match self.input.unfinished.as_deref_mut() {
             Some(Unfinished::Watch(watcher)) => watcher.has_lines(waker),

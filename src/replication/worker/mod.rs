@@ -24,7 +24,7 @@ use ringcached_calls::{CallOutcome, Completion, Rpc};
 use ringcached_cluster::{ClusterView, OnRing, ReadFrom};
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
-use ringcached_recovery::{Exporter, Trust};
+use ringcached_recovery::{ClientHold, Exporter, Trust};
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, StoredItem, WorkerStore};
@@ -63,6 +63,7 @@ pub struct Worker {
     clock: Arc<Clock>,
     authority: Arc<Authority>,
     trust: Arc<Trust>,
+    hold: Arc<ClientHold>,
     batches: Arc<ActiveBatches>,
     heartbeats: Arc<Heartbeats>,
     receipts: Arc<Receipts>,
@@ -118,6 +119,7 @@ impl Worker {
             clock: Arc::clone(&parts.clock),
             authority: Arc::clone(&parts.authority),
             trust: Arc::clone(&parts.trust),
+            hold: Arc::clone(&parts.hold),
             batches: Arc::clone(&parts.batches),
             heartbeats: Arc::clone(&parts.telemetry.heartbeats),
             receipts: Arc::clone(&parts.receipts),
@@ -298,6 +300,12 @@ impl Worker {
     /// [sent](Self::send_copies) with it.
     pub(crate) fn epoch_sequence(&self) -> u64 {
         self.trust.own_sequence()
+    }
+
+    /// Decides which clients have to wait, because this node may have been cut off.
+    #[inline]
+    pub fn hold(&self) -> &ClientHold {
+        &self.hold
     }
 
     /// Call it before the items are read that are to be passed on.

@@ -27,6 +27,7 @@ pub(crate) mod periodic_check;
 mod prefix_flush;
 mod regions;
 pub(crate) mod replica_reads;
+mod replugged;
 pub(crate) mod single_copies;
 mod slot_transfer;
 pub(crate) mod stall;

@@ -1,0 +1,72 @@
+//! A node's link is down, for its clients too, and they are the first to reach it when it is back.
+
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::run::{Plan, advance, ask, wait_until_settled};
+use crate::harness::world::World;
+
+const KEYS: usize = 100;
+
+/// The peers take this much longer than the client, as when the node has to look up their addresses again.
+const PEERS_LATE_MS: u64 = 900;
+
+fn for_each_key(request: impl Fn(usize) -> String) -> String {
+    (0..KEYS).map(request).collect()
+}
+
+fn cut_off(nodes: usize, victim: usize) -> World {
+    let mut world = World::new(0, &Plan { nodes, grace_ms: 10_000, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 0, "at the start");
+    ask(&mut world, &mut Client::new(0), &for_each_key(|key| format!("ms {key} 3\r\nold\r\n")));
+    world.partition(|node| node == victim);
+    world
+}
+
+fn old_values_after_return(nodes: usize, victim: usize, away_ms: u64, change: &str) -> usize {
+    let mut world = cut_off(nodes, victim);
+    advance(&mut world, away_ms);
+    let answer = ask(&mut world, &mut Client::new((victim + 1) % nodes), change);
+    assert!(!answer.contains("ERROR"), "{answer}");
+    let mut client = Client::new(victim);
+    let mut result = client.begin(&mut world, &for_each_key(|key| format!("mg {key} v\r\n")));
+    advance(&mut world, PEERS_LATE_MS);
+    world.heal();
+    loop {
+        if let Some(BatchResult::Answer(answer)) = result {
+            return answer.matches("old").count();
+        }
+        world.step();
+        result = client.poll(&world);
+    }
+}
+
+#[test]
+fn a_node_whose_link_is_back_answers_nothing_old() {
+    let sets = for_each_key(|key| format!("ms {key} 3\r\nnew\r\n"));
+    assert_eq!(old_values_after_return(5, 0, 6000, &sets), 0);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn that_goes_for_either_half_for_flushes_and_beyond_the_grace_period() {
+    let deletes = for_each_key(|key| format!("md {key}\r\n"));
+    for (nodes, victim) in [(2, 0), (2, 1), (5, 3)] {
+        for (away_ms, change) in [(6000, "flush_all\r\n"), (20_000, &deletes)] {
+            let old = old_values_after_return(nodes, victim, away_ms, change);
+            assert_eq!(old, 0, "node {victim} of {nodes}, after {away_ms} ms");
+        }
+    }
+}
+
+#[test]
+fn a_survivor_holds_up_a_new_client_once_and_then_serves_its_items() {
+    let mut world = cut_off(2, 0);
+    advance(&mut world, 6000);
+    let gets = for_each_key(|key| format!("mg {key} v\r\n"));
+    let mut client = Client::new(0);
+    for is_first in [true, false] {
+        assert_eq!(ask(&mut world, &mut client, &gets).matches("old").count(), KEYS);
+        assert_eq!(client.waited_ms() > 0, is_first);
+        assert!(client.waited_ms() <= 1500);
+        advance(&mut world, 2000);
+    }
+}
