@@ -4,7 +4,7 @@ use super::ClusterId;
 use ringcached_ring::NodeId;
 use std::cmp::Ordering;
 
-/// A node's claim to keep its data when two nodes meet that consider each other down. The node with
+/// A node's claim to keep serving when two nodes meet that consider each other down. The node with
 /// the lesser claim joins the other side. Nodes with equal claims both rejoin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionClaim {
@@ -12,6 +12,9 @@ pub struct PartitionClaim {
     pub cluster: ClusterId,
     /// Whether the node serves and sees a majority of the owners on that ring.
     pub has_majority: bool,
+    /// Whether the node is in one half of the cluster, and has written more than its journals can hold. The
+    /// other half is going to drop all its items, so this outweighs the rest.
+    pub has_outrun_journals: bool,
 }
 
 impl PartitionClaim {
@@ -19,13 +22,15 @@ impl PartitionClaim {
     pub const NEWCOMER: Self = Self {
         cluster: ClusterId { generation: u64::MAX, founder: NodeId(u64::MAX) },
         has_majority: true,
+        has_outrun_journals: false,
     };
 }
 
 impl Ord for PartitionClaim {
     fn cmp(&self, other: &Self) -> Ordering {
         let by_age = other.cluster.cmp(&self.cluster);
-        by_age.then(self.has_majority.cmp(&other.has_majority))
+        let by_items = self.has_outrun_journals.cmp(&other.has_outrun_journals);
+        by_items.then(by_age).then(self.has_majority.cmp(&other.has_majority))
     }
 }
 
@@ -40,9 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_older_cluster_has_the_greater_claim_then_the_majority() {
+    fn the_half_that_keeps_its_items_has_the_greatest_claim_then_the_older_cluster_then_the_majority()
+     {
         let founded = ClusterId { generation: 7, founder: NodeId(1) };
-        let claim = |founded, has_majority| PartitionClaim { cluster: founded, has_majority };
+        let claim = |founded, has_majority| PartitionClaim {
+            cluster: founded,
+            has_majority,
+            has_outrun_journals: false,
+        };
         let split = founded.split(NodeId(2));
         let rising = [
             PartitionClaim::NEWCOMER,
@@ -50,6 +60,7 @@ mod tests {
             claim(split, true),
             claim(founded, false),
             claim(founded, true),
+            PartitionClaim { has_outrun_journals: true, ..claim(split, false) },
         ];
         assert!(rising.is_sorted_by(|lesser, greater| lesser < greater), "{rising:?}");
     }

@@ -112,7 +112,7 @@ mod tests {
         }
 
         fn follow(&mut self, at: u64, cluster: ClusterId) {
-            let claim = PartitionClaim { cluster, has_majority: true };
+            let claim = PartitionClaim { cluster, ..PartitionClaim::NEWCOMER };
             self.agents.get_mut(&at).unwrap().set_claim(claim, self.now);
         }
 

@@ -284,9 +284,15 @@ impl Agent {
                 self.infos.answer_request(me, from, &nodes, &mut self.effects);
             }
             GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
-            GossipMessage::Dispute { from, of, founded: (generation, by), has_majority } => {
+            GossipMessage::Dispute {
+                from,
+                of,
+                founded: (generation, by),
+                has_majority,
+                has_outrun_journals,
+            } => {
                 let founded = ClusterId { generation, founder: NodeId(by) };
-                let claim = PartitionClaim { cluster: founded, has_majority };
+                let claim = PartitionClaim { cluster: founded, has_majority, has_outrun_journals };
                 self.answer_dispute(from, &of, claim);
             }
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {

@@ -68,9 +68,18 @@ impl OwnClaim {
 
     /// The message that tells a node that this one has declared it down, and with which claim.
     pub(crate) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
-        let PartitionClaim { cluster: ClusterId { generation, founder }, has_majority } =
-            self.claim;
-        GossipMessage::Dispute { from, of, founded: (generation, founder.0), has_majority }
+        let PartitionClaim {
+            cluster: ClusterId { generation, founder },
+            has_majority,
+            has_outrun_journals,
+        } = self.claim;
+        GossipMessage::Dispute {
+            from,
+            of,
+            founded: (generation, founder.0),
+            has_majority,
+            has_outrun_journals,
+        }
     }
 
     /// Compares this claim with that of a node that has declared this one down. The lesser side has
@@ -102,8 +111,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     const FOUNDED: ClusterId = ClusterId { generation: 1, founder: NodeId(1) };
-    const MAJORITY: PartitionClaim = PartitionClaim { cluster: FOUNDED, has_majority: true };
-    const MINORITY: PartitionClaim = PartitionClaim { cluster: FOUNDED, has_majority: false };
+    const MAJORITY: PartitionClaim =
+        PartitionClaim { cluster: FOUNDED, has_majority: true, has_outrun_journals: false };
+    const MINORITY: PartitionClaim =
+        PartitionClaim { cluster: FOUNDED, has_majority: false, has_outrun_journals: false };
 
     /// Three agents, with a network partition that can be switched on.
     struct Trio {

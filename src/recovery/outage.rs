@@ -104,6 +104,11 @@ impl Outage {
         if must_wait { Quorum::half_of(self.owners.len()) } else { 0 }
     }
 
+    /// Whether this node is in one half of the cluster, and has had to trim journals that the other needs.
+    pub(crate) fn has_outrun_journals(&self, log: LogUse) -> bool {
+        !self.is_minority && self.recorded_bytes(log) > log.room_bytes
+    }
+
     fn recorded_bytes(&self, log: LogUse) -> u64 {
         log.recorded_bytes - self.recorded_bytes_before
     }

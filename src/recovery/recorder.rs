@@ -180,6 +180,12 @@ impl<W> Recovery<W> {
             .map_or(0, |outage| outage.write_quorum(self.log_use(), self.advanced_at))
     }
 
+    /// Whether this node is in one half of the cluster, and the other is going to drop all its items.
+    #[must_use]
+    pub fn has_outrun_journals(&self) -> bool {
+        self.outage.as_ref().is_some_and(|outage| outage.has_outrun_journals(self.log_use()))
+    }
+
     /// The nodes that are down, and for which this one hides items or refuses writes.
     #[must_use]
     pub fn awaited_nodes(&self, known: &Situation<'_>) -> BTreeSet<NodeId> {

@@ -249,6 +249,8 @@ pub enum GossipMessage<'a> {
         founded: (u64, u64),
         /// Whether the sender serves and sees a majority of the owners.
         has_majority: bool,
+        /// Whether the receiver is going to drop all its items for lack of journals.
+        has_outrun_journals: bool,
     },
     /// Tells another process with the sender's node id that the id is in use.
     IdInUse {
@@ -412,8 +414,14 @@ mod tests {
                 [&[6], &IDENTITY[..], &[1, 20, 21, 2, 1, b'c', 2, b'd', b'e']].concat(),
             ),
             (
-                GossipMessage::Dispute { from: of, of, founded: (4, 5), has_majority: true },
-                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1]].concat(),
+                GossipMessage::Dispute {
+                    from: of,
+                    of,
+                    founded: (4, 5),
+                    has_majority: true,
+                    has_outrun_journals: false,
+                },
+                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1, 0]].concat(),
             ),
             (GossipMessage::IdInUse { by: of, of }, [&[8], &IDENTITY[..], &IDENTITY].concat()),
             (GossipMessage::Time, vec![9]),

@@ -18,6 +18,9 @@ impl Reconciler {
         if !self.trust.is_bridge() {
             self.repairs.stale.release_withheld();
         }
+        let has_outrun_journals =
+            self.known.lifecycle().executes() && self.recovery.has_outrun_journals();
+        self.view.set_has_outrun_journals(has_outrun_journals, out);
         let quorum = self.write_quorum();
         if quorum != self.view.write_quorum() {
             self.view.update_write_quorum(quorum, &self.known, out);

@@ -85,7 +85,19 @@ impl ViewPublisher {
             && known.has_majority(|member| {
                 is_alive(member) && member.current_info().is_some_and(is_on_own_side)
             });
-        let claim = PartitionClaim { cluster, has_majority };
+        self.set_claim(PartitionClaim { cluster, has_majority, ..self.claim }, out);
+    }
+
+    /// See [`PartitionClaim::has_outrun_journals`].
+    pub(crate) fn set_has_outrun_journals(
+        &mut self,
+        has_outrun_journals: bool,
+        out: &mut EffectQueue,
+    ) {
+        self.set_claim(PartitionClaim { has_outrun_journals, ..self.claim }, out);
+    }
+
+    fn set_claim(&mut self, claim: PartitionClaim, out: &mut EffectQueue) {
         if self.claim != claim {
             self.claim = claim;
             out.push(ControlEffect::Claim(claim));

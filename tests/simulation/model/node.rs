@@ -381,7 +381,7 @@ impl ModelNode {
     pub(crate) fn claim(&self, me: usize, seen: NodeSet) -> PartitionClaim {
         let Some(ring) = &self.applied else { return PartitionClaim::NEWCOMER };
         let has_majority = self.has_majority(me, seen) && self.state != NodeState::Joining;
-        PartitionClaim { cluster: ring.cluster, has_majority }
+        PartitionClaim { cluster: ring.cluster, has_majority, has_outrun_journals: false }
     }
 
     /// Starts the next phase if this node is the coordinator and it is time. Returns whether

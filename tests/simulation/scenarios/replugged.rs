@@ -70,3 +70,29 @@ fn a_survivor_holds_up_a_new_client_once_and_then_serves_its_items() {
         advance(&mut world, 2000);
     }
 }
+
+/// Whichever has the lower ID, and whether or not each has removed the other from its ring.
+#[test]
+#[ignore = "full suite"]
+fn of_two_nodes_the_one_that_has_outrun_its_journals_keeps_serving() {
+    for (victim, away_ms) in [(0, 0), (1, 0), (0, 12_000), (1, 12_000)] {
+        let mut world = cut_off(2, victim);
+        let stayed = 1 - victim;
+        advance(&mut world, 5000);
+        let mut client = Client::new(stayed);
+        // Each fingerprint takes four bytes of the log's 4 MiB.
+        for round in 0..300 {
+            let keys = (0..4000).map(|key| format!("md {round}-{key} q\r\n"));
+            ask(&mut world, &mut client, &keys.collect::<Vec<_>>().concat());
+        }
+        advance(&mut world, away_ms);
+        world.heal();
+        let gets = for_each_key(|key| format!("mg {key} v\r\n"));
+        for _ in 0..1000 {
+            assert_eq!(ask(&mut world, &mut client, &gets).matches("old").count(), KEYS);
+            advance(&mut world, 5);
+        }
+        wait_until_settled(&mut world, 0, "at the end");
+        assert_eq!(ask(&mut world, &mut Client::new(victim), &gets).matches("old").count(), KEYS);
+    }
+}
