@@ -51,6 +51,8 @@ pub struct NodeInfo {
     pub saved_ring: u64,
     /// Whether it writes a warm file when it stops.
     pub keeps_items: bool,
+    /// Whether it has items of slots that it has lost without a hand-over, and has yet to pass on.
+    pub has_leftovers: bool,
     /// The flush floor: items up to this version were flushed.
     pub flush_floor: Version,
     /// The release that the node runs.

@@ -369,6 +369,7 @@ pub(super) mod tests {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            has_leftovers: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

@@ -46,6 +46,9 @@ pub struct RingState {
     pub new_settings: ClusterSettings,
     /// The nodes of both rings that were live when the coordinator announced the change.
     pub participants: Box<[Participant]>,
+    /// In the phase after `commit`: the participants that went down before they had finished it. They may
+    /// still take themselves for owners of slots whose writes they no longer get.
+    pub stragglers: Box<[NodeId]>,
 }
 
 /// Identifies one phase of a ring change as one coordinator announced it.
@@ -190,6 +193,7 @@ impl RingState {
             old_settings: settings,
             new_settings: settings,
             participants: [].into(),
+            stragglers: [].into(),
         }
     }
 
@@ -373,7 +377,14 @@ impl RingState {
                 start_change().filter(|next| next.new.is_balanced())
             }
             RingPhase::Commit if is_acknowledged => {
-                let next = self.settled(self.new.clone(), self.new_settings);
+                let gone = self.participants.iter().filter(|participant| {
+                    input
+                        .live
+                        .get(&participant.node)
+                        .is_none_or(|live| live.0 != participant.generation)
+                });
+                let stragglers = gone.map(|participant| participant.node).collect();
+                let next = Self { stragglers, ..self.settled(self.new.clone(), self.new_settings) };
                 let is_whole = !self.has_changed_participants(input);
                 Some(if is_whole { next } else { next.on_side_of(input) })
             }
@@ -439,7 +450,12 @@ impl RingState {
     }
 
     fn with_phase(&self, phase: RingPhase) -> Self {
-        Self { phase, revision: self.revision.saturating_add(1), ..self.clone() }
+        Self {
+            phase,
+            revision: self.revision.saturating_add(1),
+            stragglers: [].into(),
+            ..self.clone()
+        }
     }
 
     /// The first phase of a change from the old ring to one of the `wanted` nodes. A ring that has been

@@ -103,8 +103,10 @@ impl ClusterView {
         let fallback = FallbackOwners::none();
         let settings = rings.settings();
         let info = |node| if node == me.node { Some(me) } else { members.current_info(node) };
-        let returns =
-            |&node: &NodeId| !rings.had(node) && info(node).is_some_and(NodeInfo::has_own_items);
+        let returns = |&node: &NodeId| {
+            info(node)
+                .is_some_and(|info| info.has_leftovers || !rings.had(node) && info.has_own_items())
+        };
         let returning = rings.new.nodes().iter().map(|node| node.id).filter(returns);
         let returning = returning.filter_map(|node| roster.index_of(node)).collect();
         let phase = rings.phase;
@@ -273,8 +275,8 @@ impl ClusterView {
         owners.any(|owner| self.node(owner) == node) || self.is_returning(node)
     }
 
-    /// The nodes that this ring change adds, and that bring items of their own. Some of those may be the only
-    /// copies, in slots that go to other nodes. To pass them on safely, these nodes hear of every write.
+    /// The nodes that bring items of slots which they no longer own: they had been removed, or come from
+    /// another ring. Some of those may be the only copies. To pass them on safely, these nodes hear of every write.
     #[inline]
     #[must_use]
     pub fn returning(&self) -> &[u16] {

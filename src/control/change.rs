@@ -16,6 +16,8 @@ pub(crate) enum Change {
     RepeatJoin,
     /// Wait until all peers say once more that they have synced this node.
     ForgetSyncs,
+    /// Give up the items of slots that this node no longer owns, because their owners have them.
+    DropLeftovers,
     /// Declare this process down. It has ended, so its leases don't matter.
     ProcessEnded(NodeGeneration),
     /// Follow this ballot of a coordinator that sends the ring which this node applies already.

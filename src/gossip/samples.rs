@@ -32,6 +32,7 @@ pub(crate) fn info(node: u64) -> NodeInfo {
         is_warm: false,
         saved_ring: 0,
         keeps_items: false,
+        has_leftovers: false,
         flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
         fitness: Fitness::Fit,

@@ -104,7 +104,7 @@ impl Presence {
         let before = self.present.len();
         for &node in candidates {
             let Some(process) = epochs.process_of(node) else { continue };
-            if epochs.terms_of(node).ring != known.ring_id() {
+            if epochs.terms_of(node).ring != known.ring_id(node) {
                 continue;
             }
             if self.arriving.entry(node).or_insert_with(watch_writes)() {

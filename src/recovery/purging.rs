@@ -90,7 +90,16 @@ impl Purging {
             let mut kept = self.owned.of(vec![me], view, known.rings);
             kept.insert_all(&borrowed);
             if view.is_returning(me) && !view.has_new_primaries() {
-                kept.insert_all(&self.kept.without(&self.borrowed));
+                let mut former = self.kept.without(&self.borrowed);
+                if known.me.has_leftovers && !before.is_returning(me) {
+                    // The others may have stopped sending it the writes of slots that it didn't own.
+                    former = before
+                        .slots_of(me)
+                        .into_iter()
+                        .filter(|&slot| former.contains(slot))
+                        .collect();
+                }
+                kept.insert_all(&former);
             }
             kept
         } else {

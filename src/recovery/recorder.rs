@@ -253,7 +253,10 @@ impl<W> Recovery<W> {
         let unjudged =
             live.filter(|info| self.epochs.generation_of(info.node) != Some(info.generation));
         self.handles.trust.distrust(&unjudged.map(|info| info.node).collect::<Vec<_>>());
-        let is_gone = |node| !known.gets_writes(node, view);
+        let has_settled = self.handles.view.load().has_new_primaries();
+        let straggles =
+            |node| has_settled && known.rings.is_some_and(|rings| rings.stragglers.contains(&node));
+        let is_gone = |node| !known.gets_writes(node, view) || straggles(node);
         self.presence.mark_absent(
             is_gone,
             &self.handles.view.load(),
@@ -304,8 +307,9 @@ impl<W> Recovery<W> {
         let is_caught_up = known.executes() || self.epochs.is_informed();
         let takes_values =
             is_caught_up && known.is_on_ring(known.me.node) && !self.purging.is_dropping();
-        let reports =
-            self.epochs.poll_reports(OwnFacts { ring: known.ring_id(), takes_values }, now);
+        let reports = self
+            .epochs
+            .poll_reports(OwnFacts { ring: known.ring_id(known.me.node), takes_values }, now);
         out.extend(
             reports.into_iter().map(|(node, report)| RecoveryCommand::Report(node, report.into())),
         );

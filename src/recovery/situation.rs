@@ -82,10 +82,17 @@ impl Situation<'_> {
         self.is_on_ring(node) && view.roster().is_available(node)
     }
 
-    /// Tells the ring that this node applies from other phases, and from those of other sides.
-    pub(crate) fn ring_id(&self) -> Option<u64> {
+    /// Tells the ring that this node applies from other phases, and from those of other sides. Two nodes
+    /// get the same ID for a `node` only if they agree on the writes that it needs.
+    pub(crate) fn ring_id(&self, node: NodeId) -> Option<u64> {
+        let info = if node == self.me.node {
+            Some(self.me)
+        } else {
+            self.membership.members().current_info(node)
+        };
+        let leftovers = u64::from(info.is_some_and(|info| info.has_leftovers)) << 63;
         let rings = self.rings?;
         let future = rings.new.fingerprint().rotate_left(1) ^ rings.revision;
-        Some(rings.read_ring().fingerprint() ^ future)
+        Some(rings.read_ring().fingerprint() ^ future ^ leftovers)
     }
 }

@@ -173,23 +173,20 @@ impl Router {
 
     /// The slots that a node owns by the ring for reads, as far as this one receives their writes.
     pub fn slots_of(&self, node: NodeId) -> Vec<u32> {
-        self.view(|view| {
-            let kept: SlotSet = view.slots_kept_by(self.me).into_iter().collect();
-            view.slots_of(node).into_iter().filter(|&slot| kept.contains(slot)).collect()
-        })
+        self.view(|view| self.kept_among(view, view.slots_of(node)))
     }
 
     /// The slots that another node owns on either ring, as far as this one receives their writes.
     pub fn slots_kept_with(&self, node: NodeId) -> Vec<u32> {
-        self.view(|view| {
-            let me = self.me;
-            let mut slots = view.slots_of_any(|other| other == node);
-            if !view.is_returning(me) {
-                let kept: SlotSet = view.slots_kept_by(me).into_iter().collect();
-                slots.retain(|&slot| kept.contains(slot));
-            }
-            slots
-        })
+        self.view(|view| self.kept_among(view, view.slots_of_any(|other| other == node)))
+    }
+
+    fn kept_among(&self, view: &ClusterView, mut slots: Vec<u32>) -> Vec<u32> {
+        if !view.is_returning(self.me) {
+            let kept: SlotSet = view.slots_kept_by(self.me).into_iter().collect();
+            slots.retain(|&slot| kept.contains(slot));
+        }
+        slots
     }
 
     /// How many copies of each key the ring asks for.

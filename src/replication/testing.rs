@@ -104,6 +104,7 @@ pub fn info(node: NodeId) -> NodeInfo {
         is_warm: false,
         saved_ring: 0,
         keeps_items: false,
+        has_leftovers: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

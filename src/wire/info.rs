@@ -51,6 +51,7 @@ struct EncodedNodeInfo<'a> {
     is_warm: bool,
     saved_ring: u64,
     keeps_items: bool,
+    has_leftovers: bool,
     flush_floor: u64,
     build: &'a str,
     fitness: EncodedFitness,
@@ -155,6 +156,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             is_warm: info.is_warm,
             saved_ring: info.saved_ring,
             keeps_items: info.keeps_items,
+            has_leftovers: info.has_leftovers,
             flush_floor: info.flush_floor.0,
             build: &info.build,
             fitness: match info.fitness {
@@ -196,6 +198,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             is_warm: encoded.is_warm,
             saved_ring: encoded.saved_ring,
             keeps_items: encoded.keeps_items,
+            has_leftovers: encoded.has_leftovers,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
             fitness: match encoded.fitness {
@@ -257,6 +260,7 @@ mod tests {
             is_warm: true,
             saved_ring: 3,
             keeps_items: true,
+            has_leftovers: false,
             flush_floor: Version(9),
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
@@ -278,7 +282,7 @@ mod tests {
             &[1, 1],                             // admin: an IPv6 address
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4], // zone, weight, state, serves since
-            &[1, 3, 1],          // warm, saved ring, keeps items
+            &[1, 3, 1, 0],       // warm, saved ring, keeps items, leftovers
             &[9, 1, b'b'],       // floor, build
             &[2, 1],             // fitness
             &[2, 5, 6],          // secrets
@@ -307,6 +311,7 @@ mod tests {
             is_warm: true,
             saved_ring: u64::MAX,
             keeps_items: true,
+            has_leftovers: true,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),

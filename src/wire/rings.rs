@@ -35,6 +35,7 @@ struct RingsHead {
     coordinator: u64,
     phase: PhaseCode,
     participants: u32,
+    stragglers: u32,
     settings: [EncodedSettings; 2],
 }
 
@@ -77,6 +78,7 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
             RingPhase::Commit => PhaseCode::Commit,
         },
         participants: rings.participants.len() as u32,
+        stragglers: rings.stragglers.len() as u32,
         settings: [rings.old_settings, rings.new_settings].map(Into::into),
     };
     let mut bytes = vec![FORMAT];
@@ -90,6 +92,9 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
     }
     for &Participant { node, generation, is_complete } in &rings.participants {
         append(&mut bytes, &EncodedParticipant { node: node.0, generation, is_complete });
+    }
+    for node in &rings.stragglers {
+        append(&mut bytes, &node.0);
     }
     bytes
 }
@@ -111,12 +116,16 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
         let EncodedParticipant { node, generation, is_complete } = take(&mut rest)?;
         participants.push(Participant { node: NodeId(node), generation, is_complete });
     }
+    let mut stragglers = Vec::new();
+    for _ in 0..head.stragglers {
+        stragglers.push(NodeId(take(&mut rest)?));
+    }
     let [old_settings, new_settings] = head.settings.map(Into::into);
     let suit = |ring: &Ring, settings: ClusterSettings| {
         are_in_bounds(settings) && ring.layout().copies == settings.copies
     };
     let is_valid = rest.is_empty()
-        && participants.len() <= NODES_MAX
+        && participants.len().max(stragglers.len()) <= NODES_MAX
         && suit(&old, old_settings)
         && suit(&new, new_settings)
         && old.layout().has_slots_of(new.layout());
@@ -141,6 +150,7 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
         old_settings,
         new_settings,
         participants: participants.into(),
+        stragglers: stragglers.into(),
     })
 }
 
@@ -192,6 +202,7 @@ mod tests {
             new: ring(Layout { copies: 3, ..LAYOUT }, 4),
             old_settings: ClusterSettings::with_copies(2),
             new_settings: ClusterSettings { namespaces: 5, copies: 3, strict_quorum: true },
+            stragglers: [NodeId(2)].into(),
             participants: [Participant { node: NodeId(1), generation: 4, is_complete: true }]
                 .into(),
         }
@@ -216,7 +227,7 @@ mod tests {
 
     #[test]
     fn bytes_stay_as_they_are() {
-        let rings = RingState { participants: [].into(), ..sample() };
+        let rings = RingState { participants: [].into(), stragglers: [].into(), ..sample() };
         let golden = [
             &[1, 44, 1, 0, 0, 0, 0, 0, 0][..],      // format, founded
             &[1, 0, 0, 0, 0, 0, 0, 0],              // founder
@@ -225,6 +236,7 @@ mod tests {
             &[2, 0, 0, 0, 0, 0, 0, 0],              // coordinator
             &[3, 0, 0, 0],                          // phase
             &[0, 0, 0, 0],                          // participants
+            &[0, 0, 0, 0],                          // stragglers
             &[0, 0, 0, 0, 0, 0, 0, 0, 2, 0],        // old settings
             &[5, 0, 0, 0, 0, 0, 0, 0, 3, 1],        // new settings
             &[1, 0, 0, 0, 34, 0, 0, 0, 0, 0, 0, 0], // a whole ring, and its length

@@ -303,6 +303,7 @@ fn info(number: usize) -> NodeInfo {
         is_warm: false,
         saved_ring: 0,
         keeps_items: false,
+        has_leftovers: false,
         flush_floor: Version::ZERO,
         build: "".into(),
         fitness: Fitness::Fit,

@@ -396,6 +396,7 @@ fn info(node: usize, starts: u64) -> NodeInfo {
         is_warm: false,
         saved_ring: 0,
         keeps_items: false,
+        has_leftovers: false,
         flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
         fitness: Fitness::Fit,

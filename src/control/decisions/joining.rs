@@ -92,6 +92,9 @@ impl Joiner {
         if !peers.is_empty() && unmet.as_ref().is_some_and(|unmet| unmet.0 != Condition::Ring) {
             changes.push(Change::RepeatJoin);
         }
+        if unmet == Some(Unmet(Condition::Leftovers, Vec::new())) {
+            changes.push(Change::DropLeftovers);
+        }
         let wait = |Unmet(condition, nodes)| JoinWait { reason: condition.reason(), nodes };
         changes.push(Change::JoinWait(unmet.map(wait)));
         Ok(changes)

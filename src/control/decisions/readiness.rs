@@ -29,7 +29,9 @@ pub(super) enum Condition {
     Journals,
     /// All live nodes have the record of its epoch.
     Epoch,
-    /// They have stopped executing for its slots.
+    /// It has passed on the items of slots that it has lost without a hand-over.
+    Leftovers,
+    /// The other nodes have stopped executing for its slots.
     Announcement,
 }
 
@@ -81,6 +83,9 @@ pub(super) fn assess(facts: JoinFacts<'_>) -> Result<Clearance, Unmet> {
         let pending = || recovery.epochs().pending_peers();
         require(Condition::Journals, recovery.has_applied_journals(), pending)?;
         require(Condition::Epoch, recovery.is_recorded(), pending)?;
+        let unserved =
+            || peers.iter().copied().filter(|&node| !state.syncs.has_caught_up(node)).collect();
+        require(Condition::Leftovers, !known.info().has_leftovers, unserved)?;
     }
     Ok(clearance)
 }
@@ -148,6 +153,7 @@ impl Condition {
             Self::Owners => "to hear whether all owners are up",
             Self::Journals => "to learn which keys were written without it",
             Self::Epoch => "until the others know that it is going to write",
+            Self::Leftovers => "until it has passed on the items of keys that it no longer owns",
             Self::Announcement => "for the others to hand its keys back",
         }
     }

@@ -201,6 +201,14 @@ impl Knowledge {
         self.rings().is_some_and(|rings| rings.is_on_read_ring(node))
     }
 
+    /// Whether this node stays an owner on these rings, but not of all slots that it owns now.
+    pub(crate) fn loses_slots_by(&self, next: &RingState) -> bool {
+        let owned = |rings: &RingState| ClusterView::settled(rings.read_ring()).slots_of(self.me());
+        let kept = owned(next);
+        let is_lost = |slot: &u32| kept.binary_search(slot).is_err();
+        next.had(self.me()) && self.rings().is_some_and(|rings| owned(rings).iter().any(is_lost))
+    }
+
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.peers.is_linked(node)
     }

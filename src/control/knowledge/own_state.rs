@@ -94,6 +94,11 @@ impl OwnState {
         self.gossip(out);
     }
 
+    pub(crate) fn gossip_leftovers(&mut self, has_leftovers: bool, out: &mut EffectQueue) {
+        self.info.has_leftovers = has_leftovers;
+        self.gossip(out);
+    }
+
     /// Puts a flush into the node info, so that nodes that were down learn of it. Returns whether the
     /// info has changed.
     pub(crate) fn gossip_flush_floor(&mut self, floor: Version, out: &mut EffectQueue) -> bool {

@@ -169,6 +169,10 @@ impl Reconciler {
                     join.forget_syncs();
                 }
             }
+            Change::DropLeftovers => {
+                self.known.own_mut().gossip_leftovers(false, out);
+                self.publish(out)?;
+            }
             Change::ProcessEnded(peer) => {
                 self.declare_down(peer, Cause::ProcessEnded, self.clock.now(), out)?;
                 // Gossip may have reported the node as down before, without knowing why.
@@ -277,6 +281,10 @@ impl Reconciler {
             self.transfers.forget_fill();
         }
         let ring_before = self.known.ring_fingerprint();
+        // The others have gone on by another ring, so nobody has taken over what this node loses by it.
+        let has_leftovers = has_missed_phases
+            && self.known.has_own_items()
+            && self.known.loses_slots_by(applied.rings());
         self.transfers.prepare_for(applied.rings(), &self.known);
         self.known.set_rings(applied);
         self.status.set_overdue_nodes(Vec::new(), &self.known);
@@ -284,6 +292,9 @@ impl Reconciler {
             LifecycleInput::PhaseApplied { phase, is_owner: self.known.owns(me) },
             out,
         )?;
+        if has_leftovers {
+            self.known.own_mut().gossip_leftovers(true, out);
+        }
         self.publish(out)?;
 
         match (phase, &mut transfers) {

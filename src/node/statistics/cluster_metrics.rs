@@ -308,6 +308,7 @@ mod tests {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            has_leftovers: false,
             flush_floor: Version::ZERO,
             build: "0.1.0".into(),
             fitness: Fitness::Fit,

@@ -28,6 +28,7 @@ fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         is_warm: false,
         saved_ring: 0,
         keeps_items: false,
+        has_leftovers: false,
         flush_floor: Version::ZERO,
         build: "b".into(),
         fitness: Fitness::Fit,

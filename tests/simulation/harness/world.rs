@@ -548,6 +548,7 @@ impl World {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            has_leftovers: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

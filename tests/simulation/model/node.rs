@@ -467,6 +467,7 @@ impl Peer {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            has_leftovers: false,
             flush_floor: Version::ZERO,
             build: "".into(),
             fitness: Fitness::Fit,

@@ -7,7 +7,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::{HashedKey, Key};
 use ringcached_replication::REMOVAL_MARGIN_MS;
 use std::collections::{BTreeMap, BTreeSet};
@@ -212,26 +212,6 @@ impl Ledger {
         }
     }
 
-    /// Call it during a partition. A write may miss if its own side moves it away from its former owners.
-    pub(super) fn follow_sides(&mut self, world: &World) {
-        for (number, node) in world.nodes.iter().enumerate() {
-            let Some(up) = &node.up else { continue };
-            let mut reader = up.parts.view.reader();
-            let view = reader.view();
-            if view.is_changing()
-                && [NodeState::Serving, NodeState::Leaving].contains(&up.controller.info().state)
-            {
-                for entry in self.keys.iter_mut().filter(|entry| entry.holders.contains(&number)) {
-                    let (read, written) = view.owners_for_write(view.hash(entry.key.as_bytes()));
-                    let future = if view.has_new_primaries() { read } else { written };
-                    let hands_over = future.iter().all(|owner| view.node(owner) != id(number));
-                    entry.holders.retain(|&holder| holder != number || !hands_over);
-                    entry.may_miss |= entry.side.is_some() && entry.holders.is_empty();
-                }
-            }
-        }
-    }
-
     /// Allows what a node's failure may cost: the slots of which it is the only member in service, and the
     /// removals that it owes.
     pub(super) fn excuse_failure(&mut self, victim: usize, world: &World) {
@@ -337,7 +317,7 @@ fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
 /// node serves the slot later, it is a fallback node like any other.
 fn is_owner_in_own_view(world: &World, node: usize, key: &str) -> bool {
     let view = world.nodes[node].up.as_ref().unwrap().parts.view.load();
-    view.receives_slot_writes(view.slot(view.hash(key.as_bytes())), id(node))
+    owners_in(&view, key, world).contains(&node)
 }
 
 fn has_new_value(world: &World, node: usize, key: &str) -> bool {

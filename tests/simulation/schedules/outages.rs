@@ -160,3 +160,10 @@ fn an_old_value_does_not_reach_its_writer_through_a_bridge() {
 fn removing_one_absent_node_takes_no_slot_from_another() {
     assert_eq!(play(&Schedule::random(821)), [].into());
 }
+
+/// A side moves its own writes to other owners, and then has to follow the ring of another side.
+#[test]
+#[ignore = "full suite"]
+fn a_side_passes_on_the_writes_that_it_has_moved() {
+    assert_eq!(play(&Schedule::random(897)), [].into());
+}

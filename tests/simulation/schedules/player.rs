@@ -173,9 +173,7 @@ impl<'a> Player<'a> {
             if events.iter().any(|event| [event.at_ms, event.until_ms()].contains(&now_ms)) {
                 self.update_cuts(now_ms);
             }
-            if self.is_split {
-                self.ledger.follow_sides(&self.world);
-            } else if now_ms.is_multiple_of(10) {
+            if !self.is_split && now_ms.is_multiple_of(10) {
                 self.ledger.follow_ring(&self.world);
             }
             self.poll_changes();

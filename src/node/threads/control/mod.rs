@@ -259,6 +259,7 @@ impl NodeStart {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            has_leftovers: false,
             flush_floor: Version::ZERO,
             build: BUILD.into(),
             fitness: Fitness::Fit,
