@@ -67,8 +67,12 @@ fn examples_use_real_options() {
 }
 
 #[test]
-fn the_architecture_page_names_code_that_exists() {
-    let page = read(&root().join("docs/architecture.md")).replace("```", "");
+fn the_pages_for_contributors_name_code_that_exists() {
+    ["docs/architecture.md", "docs/recovery.md"].into_iter().for_each(check_names_of_code);
+}
+
+fn check_names_of_code(page: &str) {
+    let page = read(&root().join(page)).replace("```", "");
     let spans = page.split('`').skip(1).step_by(2);
     let names: Vec<&str> = spans.filter_map(|span| span.split(' ').next()).collect();
 

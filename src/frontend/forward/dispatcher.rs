@@ -260,7 +260,7 @@ impl Dispatcher {
         let numbers = &call.requests()[positions.clone()];
         let outcome = match call.poll(waker, self.worker.rpc().peers()) {
             Some(outcome) if !self.leaves_out_live_owner(outcome) => outcome,
-            // The owner that was left out has won the dispute, and may lack these writes.
+            // The owner that was left out has kept serving, and may lack these writes.
             Some(_) if !self.worker.router().executes(call.target().node) => &CallOutcome::Lost,
             _ => {
                 self.set_holdup(call, numbers[0]);
