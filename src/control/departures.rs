@@ -5,6 +5,8 @@
 //! have changed for another reason. Merging keeps the later generation, and within one generation the
 //! greater [`Fate`], so all nodes come to agree.
 
+use std::time::Duration;
+use crate::timing::{MEMORY_SPAN};
 use ringcached_cluster::NodeInfo;
 use ringcached_report::{Departure, Fate, MemberReport};
 use ringcached_ring::NodeId;
@@ -14,8 +16,6 @@ use std::mem;
 /// Maximum records. They are sent in one message.
 const DEPARTURES_MAX: usize = 256;
 
-/// How long the record of a node that is no longer missed is kept, so that all nodes learn of it.
-const SETTLED_KEPT_MS: u64 = 3_600_000;
 
 /// The nodes that have gone. Times are those of the cluster's clock.
 #[derive(Debug, Default)]
@@ -178,7 +178,7 @@ fn departure_of(info: &NodeInfo, fate: Fate, since_ms: u64) -> Departure {
 }
 
 fn is_outdated(record: &Departure, is_up: impl Fn(NodeId) -> bool, now_ms: u64) -> bool {
-    let is_old = now_ms.saturating_sub(record.since_ms) > SETTLED_KEPT_MS;
+    let is_old = Duration::from_millis(now_ms.saturating_sub(record.since_ms)) > MEMORY_SPAN;
     is_up(NodeId(record.node_id)) || record.fate != Fate::Died && is_old
 }
 
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn a_dead_node_is_missed_until_it_returns() {
         let mut departures = after_deaths(&[1, 2]);
-        departures.prune(|_| false, 100 * SETTLED_KEPT_MS);
+        departures.prune(|_| false, 100 * MEMORY_SPAN.as_millis() as u64);
         start(&mut departures, 2);
         assert_eq!(dead(&departures), [1], "a node that returns replaces no other");
     }
@@ -257,7 +257,7 @@ mod tests {
         other.record_down(&NodeInfo { generation: 15, ..node(1) }, Fate::Died, 20);
         other.merge(asked.all(), |_| false, 20);
         assert_eq!(dead(&other), [1]);
-        asked.prune(|_| false, 11 + SETTLED_KEPT_MS);
+        asked.prune(|_| false, 11 + MEMORY_SPAN.as_millis() as u64);
         assert_eq!(asked.all(), []);
     }
 

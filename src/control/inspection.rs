@@ -1,5 +1,6 @@
 //! Asks other nodes for their reports for operators.
 
+use crate::timing::{REACTION_TIME};
 use ringcached_calls::{CallOutcome, Peers};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::NodeAnswer;
@@ -8,11 +9,8 @@ use ringcached_wire::{Inspect, Message};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long an operator waits for nodes that do not answer.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Collects the reports of other nodes.
 #[derive(Clone, Debug)]
@@ -50,7 +48,7 @@ impl Inspection {
             if completion.is_over(context.waker()) { Poll::Ready(()) } else { Poll::Pending }
         });
         // Nodes that have not answered by then have no report.
-        let _ = timeout(INSPECT_TIMEOUT, all_answered).await;
+        let _ = timeout(REACTION_TIME, all_answered).await;
         let report = |call| match completion.take(call) {
             Some(CallOutcome::Inspected(report)) => Some(report),
             _ => None,

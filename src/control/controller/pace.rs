@@ -3,6 +3,7 @@
 //! One change is usually followed by others, and only frequent ticks can measure short stalls. So the
 //! controller stays awake for a while after anything unusual, including a late tick.
 
+use crate::timing::{LATE_TICK, REACTION_TIME};
 use ringcached_protocol::item::Timestamp;
 use std::time::Duration;
 
@@ -32,11 +33,7 @@ impl TickPace {
     }
 }
 
-/// How long the controller stays awake.
-const AWAKE_TIME: Duration = Duration::from_secs(1);
 
-/// A tick that is this late shows a stall. Shorter waits are normal on a busy machine.
-const LATE_TICK: Duration = Duration::from_millis(40);
 
 /// Decides whether a controller without work is awake.
 #[derive(Debug, Default)]
@@ -51,7 +48,7 @@ impl SleepTimer {
     }
 
     pub(super) fn wake(&mut self, now: Timestamp) {
-        self.awake_until = now + AWAKE_TIME;
+        self.awake_until = now + REACTION_TIME;
     }
 
     /// Records a tick. Returns how much longer than an idle controller this one was allowed to pause.

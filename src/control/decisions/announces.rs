@@ -1,6 +1,7 @@
 //! The calls by which other nodes announce their state. The caller relies on the answer, so it gets
 //! one only when no work by the earlier state is left here.
 
+use crate::timing::{REACTION_TIME};
 use crate::effects::EffectQueue;
 use crate::state::ControlState;
 use crate::transmit::ControlReply;
@@ -8,11 +9,7 @@ use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Barrier, Router};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// How long an announce may wait for a sync before it is refused. If its node is about to serve, nobody
-/// executes for that node's slots in the meantime.
-const SYNC_WAIT: Duration = Duration::from_secs(1);
 
 /// The announces that this node has applied, but not answered yet.
 #[derive(Debug, Default)]
@@ -66,7 +63,8 @@ impl PendingAnnounces {
             // that shuts down is not synced.
             let answer = if is_shutting_down || state.syncs.has_caught_up(node) {
                 ControlReply::Accept(*call)
-            } else if now >= *received + SYNC_WAIT {
+            } else if now >= *received + REACTION_TIME {
+                // If its node is about to serve, nobody executes for that node's slots in the meantime.
                 ControlReply::Refuse(*call)
             } else {
                 return true;

@@ -1,6 +1,7 @@
 //! Coordinates ring changes. The node that has served longest drives each change: it sends every
 //! phase to all live nodes, and starts the next phase once all of them have finished the last.
 
+use crate::timing::{CHECK_PERIOD, PHASE_ROUND, SETTLING_TIME};
 use super::allocator::Allocator;
 use super::ring_follower::RingFollower;
 use crate::change::Change;
@@ -18,14 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Milliseconds before a ring phase is announced again to a node that has not followed it. Some
-/// slots may have no primary until then.
-const PHASE_ANNOUNCE_SOON_MS: u64 = 20;
 
-/// Milliseconds before a ring phase is announced again to a node that has data to transfer first.
-const PHASE_ANNOUNCE_MS: u64 = 100;
 
-/// Number of times that the interval [`PHASE_ANNOUNCE_MS`] doubles.
+/// How often the pause doubles before a phase is announced again to a node that has data to transfer.
 const PHASE_ANNOUNCE_DOUBLINGS: u32 = 3;
 
 /// Number of late attempts after which the limit of `hand_over` doubles with each attempt, up to
@@ -36,13 +32,7 @@ const HAND_OVER_TRIES: u32 = 4;
 /// first pause is as long as the first limit.
 const HAND_OVER_DOUBLINGS: u32 = 7;
 
-/// Milliseconds after which the coordinator logs the nodes that a ring phase waits for. The
-/// interval doubles after each line. Phases with little data to transfer take some tenths of a
-/// second.
-pub const PHASE_WAIT_LOG_MS: u64 = 5000;
 
-/// A phase that waits longer is logged: a node has trouble, or much data to transfer.
-const PHASE_WAIT: Duration = Duration::from_millis(PHASE_WAIT_LOG_MS);
 
 /// What this node has sent as the coordinator, and which peers have applied it.
 #[derive(Debug, Default)]
@@ -370,12 +360,12 @@ impl Coordinator {
         since.retain(|node, _| awaited.contains(node));
         let waits =
             awaited.iter().map(|&node| (node, now.since(*since.entry(node).or_insert(now))));
-        let late: Vec<_> = waits.filter(|&(_, waited)| waited >= PHASE_WAIT).collect();
+        let late: Vec<_> = waits.filter(|&(_, waited)| waited >= SETTLING_TIME).collect();
         let Some(waited) = late.iter().map(|&(_, waited)| waited).max() else {
             self.waits_logged = 0;
             return Vec::new();
         };
-        if waited >= PHASE_WAIT * (1 << self.waits_logged.min(20)) {
+        if waited >= SETTLING_TIME * (1 << self.waits_logged.min(20)) {
             self.waits_logged += 1;
             let names = late.iter().map(|&(node, _)| known.name(node)).collect();
             out.push(ControlEffect::LogPhaseWait(PhaseWait { phase, waited, names }));
@@ -406,7 +396,7 @@ impl SentPhase {
                     self.state = SendState::Acknowledged;
                     self.has_applied = true;
                 } else {
-                    self.state = SendState::RetryAt(now.after_ms(self.pause_ms(phase)));
+                    self.state = SendState::RetryAt(now + self.pause(phase));
                 }
             }
             SendState::Sent(_) | SendState::Acknowledged => {}
@@ -414,13 +404,13 @@ impl SentPhase {
         false
     }
 
-    fn pause_ms(&self, phase: RingPhase) -> u64 {
+    fn pause(&self, phase: RingPhase) -> Duration {
         match phase {
             // A transfer takes as long as there is data, so the pauses grow.
             RingPhase::Fill if self.has_applied => {
-                PHASE_ANNOUNCE_MS << self.tries.min(PHASE_ANNOUNCE_DOUBLINGS)
+                CHECK_PERIOD * (1 << self.tries.min(PHASE_ANNOUNCE_DOUBLINGS))
             }
-            _ => PHASE_ANNOUNCE_SOON_MS,
+            _ => PHASE_ROUND,
         }
     }
 }

@@ -5,6 +5,7 @@
 //! and checks the copies of the others after they have answered. So if two nodes stop at once, at
 //! least one knows of the other, and does not rely on its copies.
 
+use crate::timing::{RESTART_TIME};
 use super::coordinator::Coordinator;
 use super::ring_follower::RingFollower;
 use crate::change::Change;
@@ -20,14 +21,8 @@ use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Milliseconds that a stopping node waits for nodes that stopped just before it. If they restart
-/// in time, no data has to be transferred.
-const RETURN_MS: u64 = 2000;
 
-/// How long nodes that are down count as about to return.
-const RETURN: Duration = Duration::from_millis(RETURN_MS);
 
 /// Decides when a node that was asked to stop or to drain may end.
 pub(crate) struct Leaver {
@@ -155,7 +150,7 @@ impl Leaver {
         }
         // Nodes that restarted a moment ago still catch up, and others may come back soon.
         let now = self.clock.now();
-        let may_return = self.since.is_some_and(|since| now < since + RETURN);
+        let may_return = self.since.is_some_and(|since| now < since + RESTART_TIME);
         let mut reader = self.view.reader();
         let is_gone =
             |node| !membership.live_others().contains(&node) || membership.has_shut_down(node);

@@ -3,6 +3,7 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
+use crate::timing::{BRIEF_PAUSE};
 use crate::change::Change;
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
@@ -11,8 +12,6 @@ use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
 use ringcached_wire::NodeGeneration;
 
-/// A failover that takes longer waits for something that faster ticks would not bring about.
-const FAILOVER_MS: u64 = 25;
 
 /// The probes of processes that may have ended.
 #[derive(Debug, Default)]
@@ -49,7 +48,8 @@ impl ExitProbes {
     ) {
         let probe = out.call(vec![ended.node], ControlCall::PathProbe(b""), now);
         let until = now.after_ms(2 * peers.hedge_after_ms(ended.node));
-        self.urgent_until = self.urgent_until.max(until.after_ms(FAILOVER_MS));
+        // A failover that takes longer waits for something that faster ticks would not bring about.
+        self.urgent_until = self.urgent_until.max(until + BRIEF_PAUSE / 2);
         self.exits.push(PossibleExit { ended, probe, until });
     }
 

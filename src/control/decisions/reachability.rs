@@ -10,6 +10,7 @@
 //! exactly half, it steps down if the least ID is on the other side. So of two groups that cannot
 //! call each other, at most one continues to serve.
 
+use crate::timing::{CHECK_PERIOD, LOG_PERIOD, SETTLING_TIME};
 use super::withdrawal::Withdrawal;
 use crate::change::Change;
 use crate::effects::{ControlEffect, EffectQueue};
@@ -22,15 +23,8 @@ use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Minimum milliseconds for which a node is reachable by gossip but not by calls before it counts
-/// as unlinked. A lost link is usually back by then, even on a busy machine.
-const UNLINKED_MS_MIN: u64 = 5000;
 
-/// Seconds between two log lines about a node that cannot be linked.
-const UNLINKED_LOG_S: u64 = 60;
 
-/// How often the links are checked.
-const CHECK_PERIOD: Duration = Duration::from_millis(100);
 
 /// Live nodes without a link, and since when.
 #[derive(Debug)]
@@ -45,7 +39,7 @@ impl UnlinkedPeers {
     /// Creates the state for a failure detector that reports dead nodes within `detection_time`. A
     /// missing link counts only after twice that time, because by then a dead node is down.
     pub(crate) fn new(detection_time: Duration) -> Self {
-        let grace = (2 * detection_time).max(Duration::from_millis(UNLINKED_MS_MIN));
+        let grace = (2 * detection_time).max(SETTLING_TIME);
         let since = BTreeMap::new();
         let quiet_until = BTreeMap::new();
         Self { grace, next_check_at: Timestamp::default(), since, quiet_until }
@@ -114,10 +108,9 @@ impl UnlinkedPeers {
 
     /// The unreachable nodes that must be logged now.
     fn take_unlogged(&mut self, out_of_reach: &BTreeSet<NodeId>, now: Timestamp) -> Vec<NodeId> {
-        let interval = Duration::from_secs(UNLINKED_LOG_S);
         let is_due = |node: &NodeId| self.quiet_until.get(node).is_none_or(|&until| now >= until);
         let due: Vec<NodeId> = out_of_reach.iter().copied().filter(is_due).collect();
-        self.quiet_until.extend(due.iter().map(|&node| (node, now + interval)));
+        self.quiet_until.extend(due.iter().map(|&node| (node, now + LOG_PERIOD)));
         due
     }
 }

@@ -1,6 +1,7 @@
 //! Follows the rings that the coordinator sends: decides when this node may switch to a ring, and
 //! when it has finished the work of a phase.
 
+use crate::timing::{BRIEF_PAUSE, PHASE_ROUND};
 use crate::change::{Change, NextPhase};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
@@ -23,13 +24,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum milliseconds that slots have no primary during `hand_over`. That is four round trips
-/// between nodes 12 ms apart, and clients hardly notice it.
-pub const HAND_OVER_MS: u64 = 50;
 
-/// How long a coordinator's call stays open before it is answered with "not yet". A call that stays
-/// open longer would count as unanswered.
-const ANSWER_WAIT: Duration = Duration::from_millis(15);
 
 /// The ring that this node will apply next, and its work for the one that it applies.
 pub(crate) struct RingFollower {
@@ -333,7 +328,7 @@ impl RingFollower {
         let is_finished = self.has_finished_phase(state);
         self.waiting_coordinators.retain(|_, waiting| {
             let is_current = Some(waiting.version) == mine;
-            if !is_finished && (waiting.call.is_some() && now < waiting.asked_at + ANSWER_WAIT) {
+            if !is_finished && (waiting.call.is_some() && now < waiting.asked_at + PHASE_ROUND) {
                 return true;
             }
             let is_answered = waiting.call.is_none();
@@ -411,7 +406,7 @@ impl RingFollower {
     pub(crate) fn hand_over_limit(&self, known: &Knowledge) -> Duration {
         let hedge_after_ms = |info: &NodeInfo| self.peers.hedge_after_ms(info.node);
         let farthest_ms = known.membership().live_infos().map(hedge_after_ms).max();
-        Duration::from_millis(HAND_OVER_MS.max(2 * farthest_ms.unwrap_or_default()))
+        BRIEF_PAUSE.max(Duration::from_millis(2 * farthest_ms.unwrap_or_default()))
     }
 }
 

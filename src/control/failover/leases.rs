@@ -17,6 +17,7 @@
 //! A lease may also cover [reads](super::read_leases). This module asks for that, and keeps the
 //! holder's side of the bargain.
 
+use crate::timing::{BRIEF_PAUSE, CHECK_PERIOD, TERM_MAX};
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::CallOutcome;
@@ -39,14 +40,8 @@ const PEERS_AT_FULL_RATE: usize = 9;
 /// lasts a term and a quarter, and that has to fit into the deadline of a request.
 const SLOWDOWN_MAX: usize = 3;
 
-/// The delay before a failed lease request is repeated.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// An answer that takes longer than this may be the first sign of a failure.
-const ANSWER_TIME: Duration = Duration::from_millis(100);
 
-/// The longest lease that a node grants, whatever its peer asks for.
-const TERM_MAX: Duration = Duration::from_secs(60);
 
 /// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
 pub(crate) struct PrimaryLeases {
@@ -220,7 +215,7 @@ impl PrimaryLeases {
 
     /// The number of requests whose answers are on their way, and not yet late.
     pub(crate) fn routine_calls(&self, now: Timestamp) -> usize {
-        let recent = self.requested.values().filter(|requested| now < requested.at + ANSWER_TIME);
+        let recent = self.requested.values().filter(|requested| now < requested.at + CHECK_PERIOD);
         let calls = recent.filter_map(|requested| requested.answers.as_ref());
         calls.filter(|answers| !answers.is_complete()).count()
     }
@@ -252,10 +247,10 @@ impl PrimaryLeases {
             CallOutcome::Refused => {
                 leases.set(node, now);
                 leases.set_reads(node, Timestamp::default());
-                requested.next = requested.next.min(now + RETRY_DELAY);
+                requested.next = requested.next.min(now + BRIEF_PAUSE);
             }
             // There is no link at the moment.
-            _ => requested.next = requested.next.min(now + RETRY_DELAY),
+            _ => requested.next = requested.next.min(now + BRIEF_PAUSE),
         }
     }
 

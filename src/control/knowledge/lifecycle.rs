@@ -3,6 +3,8 @@
 //! [`Lifecycle::next`] contains every transition. It is pure: the controller feeds it with inputs,
 //! and carries out the effects.
 
+use std::time::Duration;
+use crate::timing::{PATIENCE, SILENCE_MIN};
 use crate::draining::HandOverScope;
 use ringcached_cluster::{InfoVersion, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
@@ -10,11 +12,7 @@ use ringcached_recovery::Stage;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 
-/// Longest pause in milliseconds before a joining node announces itself again.
-const JOIN_ANNOUNCE_MS_MAX: u64 = 16_000;
 
-/// A joining node that was not fully synced after this time announces again that it joins.
-const REANNOUNCE_WAIT_MS: u64 = 2000;
 
 /// The state of a node, with the data that only this state needs.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,7 +51,7 @@ pub(crate) struct Join {
     /// Why the seeds cannot be joined, one sentence each.
     troubles: Vec<Box<str>>,
     reannounce_at: Timestamp,
-    reannounce_wait_ms: u64,
+    reannounce_wait: Duration,
 }
 
 /// The state of a node that has synced another one.
@@ -235,8 +233,8 @@ impl Join {
             after,
             synced_by: BTreeMap::new(),
             troubles: Vec::new(),
-            reannounce_at: now.after_ms(REANNOUNCE_WAIT_MS),
-            reannounce_wait_ms: REANNOUNCE_WAIT_MS,
+            reannounce_at: now + SILENCE_MIN,
+            reannounce_wait: SILENCE_MIN,
         }
     }
 
@@ -278,8 +276,8 @@ impl Join {
     pub(crate) fn must_reannounce(&mut self, now: Timestamp) -> bool {
         let is_due = now >= self.reannounce_at;
         if is_due {
-            self.reannounce_wait_ms = (2 * self.reannounce_wait_ms).min(JOIN_ANNOUNCE_MS_MAX);
-            self.reannounce_at = now.after_ms(self.reannounce_wait_ms);
+            self.reannounce_wait = (2 * self.reannounce_wait).min(PATIENCE);
+            self.reannounce_at = now + self.reannounce_wait;
         }
         is_due
     }

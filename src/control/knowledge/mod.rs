@@ -7,6 +7,7 @@
 pub(crate) mod lifecycle;
 pub(crate) mod own_state;
 
+use crate::timing::{PATIENCE};
 use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
 use lifecycle::{Join, Lifecycle, SyncedBy};
@@ -25,10 +26,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Seconds that a joining node waits for the link to another joining node. An answering node is
-/// reached after a few dials. A longer wait would let one unreachable node keep others from
-/// serving.
-const JOIN_LINK_S: u64 = 10;
 
 /// The facts from which the view is built, and on which all decisions rest.
 pub(crate) struct Knowledge {
@@ -350,7 +347,7 @@ impl Knowledge {
     }
 
     /// The nodes that must sync this one before it serves. Nodes outside the ring have no data.
-    /// Joining nodes that cannot be linked no longer count after [`JOIN_LINK_S`] seconds. A cluster
+    /// Joining nodes that cannot be linked no longer count after [`PATIENCE`]. A cluster
     /// begins without them only if most nodes are linked: two groups could each begin one.
     pub(crate) fn required_syncs(&self, now: Timestamp) -> Vec<NodeId> {
         let joins_since = self.lifecycle().join().map_or(now, Join::since);
@@ -358,7 +355,7 @@ impl Knowledge {
         if let Some(rings) = self.rings() {
             others.retain(|&node| rings.has(node));
         }
-        if now >= joins_since.after_ms(JOIN_LINK_S * 1000) {
+        if now >= joins_since + PATIENCE {
             let is_reached =
                 |&node: &NodeId| self.membership.can_execute(node) || self.is_linked(node);
             let reached: Vec<NodeId> = others.iter().copied().filter(is_reached).collect();

@@ -5,6 +5,7 @@
 //! much more often than gossip searches for lost nodes. Any other node that has the address by now
 //! ignores them.
 
+use crate::timing::{MEMORY_SPAN};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::Identity;
@@ -15,16 +16,11 @@ use std::time::Duration;
 /// once. Each costs an occasional packet.
 const REDISCOVERY_NODES_MAX: usize = 64;
 
-/// Seconds for which a failed node is greeted. Later, the slower gossip search finds it, or it has
-/// been given up.
-const REDISCOVERY_S: u64 = 3600;
 
 /// About how many live nodes contact a lost one in each period. With more nodes, each contacts it
 /// less often.
 const CALLERS: u64 = 8;
 
-/// How long a lost node is contacted.
-const CONTACT_TIME: Duration = Duration::from_secs(REDISCOVERY_S);
 
 /// The nodes that went down, and when to contact them.
 #[derive(Debug)]
@@ -66,7 +62,7 @@ impl Rediscovery {
         }
         self.next_at = now + self.interval;
         self.period += 1;
-        self.down.retain(|_, (_, since)| now < *since + CONTACT_TIME);
+        self.down.retain(|_, (_, since)| now < *since + MEMORY_SPAN);
         // IDs are hashes, so the nodes spread over the periods.
         let periods = 1 + others as u64 / CALLERS;
         if !self.period.wrapping_add(me.0).is_multiple_of(periods) {
@@ -103,7 +99,7 @@ mod tests {
         rediscovery.found(NodeId(1));
         assert!(rediscovery.due(ME, 2, s(4)).is_empty());
         rediscovery.lost(at(1), s(5));
-        assert!(rediscovery.due(ME, 2, s(5) + CONTACT_TIME).is_empty());
+        assert!(rediscovery.due(ME, 2, s(5) + MEMORY_SPAN).is_empty());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A sync begins when a node joins or returns, when it becomes an owner, when a copy did not reach
 //! it, and from time to time without any of these reasons.
 
+use crate::timing::{ANTI_ENTROPY_PERIOD, SETTLING_TIME};
 use super::digests::{ComparisonState, DigestComparison};
 use crate::effects::EffectQueue;
 use crate::transmit::ControlNotice;
@@ -19,17 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The shortest pause between two periodic checks.
-const CHECK_PAUSE: Duration = Duration::from_secs(240);
 
-/// The pause is at least this many times as long as the last check took. Full owners evict different
+/// The pause between two periodic checks is at least this many times as long as the last check took. Full owners evict different
 /// items, so nearly all their slots differ, and a check lists everything.
 const CHECK_PAUSE_FACTOR: u32 = 50;
 
-/// The pause after a check that had to give way to a more urgent transfer.
-const INTERRUPTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Starts the slot syncs of this node. Belongs to the control thread.
 pub(crate) struct SlotSync {
@@ -80,7 +76,7 @@ impl SlotSync {
         clock: &Arc<Clock>,
         now: Timestamp,
     ) -> Self {
-        let check = PeriodicCheck::DueAt(now + CHECK_PAUSE);
+        let check = PeriodicCheck::DueAt(now + ANTI_ENTROPY_PERIOD);
         Self {
             router: Rc::clone(router),
             store: Arc::clone(store),
@@ -226,8 +222,8 @@ impl SlotSync {
             PeriodicCheck::Listing { since } => {
                 let pause = match transfers.check_state() {
                     CheckState::Running => return,
-                    CheckState::Done => CHECK_PAUSE.max(now.since(*since) * CHECK_PAUSE_FACTOR),
-                    CheckState::Interrupted => INTERRUPTED_PAUSE,
+                    CheckState::Done => ANTI_ENTROPY_PERIOD.max(now.since(*since) * CHECK_PAUSE_FACTOR),
+                    CheckState::Interrupted => SETTLING_TIME,
                 };
                 self.check = PeriodicCheck::DueAt(now + pause);
             }

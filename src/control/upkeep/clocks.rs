@@ -1,5 +1,6 @@
 //! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
 
+use crate::timing::{CLOCK_PERIOD};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::transmit::ControlNotice;
 use ringcached_calls::Peers;
@@ -10,8 +11,6 @@ use ringcached_ring::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Milliseconds between two messages by which nodes compare their wall clocks.
-const CLOCK_SEND_MS: u64 = 10_000;
 
 /// The number of checks in a row after which a wrong clock is logged. A single message may just
 /// have been late.
@@ -50,7 +49,7 @@ impl ClockWatch {
 
     pub(crate) fn advance(&mut self, others: &[NodeId], now: Timestamp, out: &mut EffectQueue) {
         if now >= self.next_report_at {
-            self.next_report_at = now.after_ms(CLOCK_SEND_MS);
+            self.next_report_at = now + CLOCK_PERIOD;
             self.untold = others.iter().copied().collect();
             self.check_wall_clock(out);
         }

@@ -4,6 +4,7 @@
 //! all that it learns, so a flush that has reached one of them outlasts lost messages, a partition
 //! and the death of the node that began it.
 
+use crate::timing::{REPEAT_PERIOD};
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
@@ -15,8 +16,6 @@ use ringcached_telemetry::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The pause between two calls to one node, however often clients flush.
-const PAUSE_MS: u64 = 1000;
 
 /// Knows which floors each live node has.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ impl SpreadProgress {
         let count = store.flushes().prefix_flushes();
         let call = ControlCall::Flush(encode_floors_since(store, self.acknowledged));
         self.sent = Some((count, out.call(vec![node], call, now)));
-        self.next_call_at = now.after_ms(PAUSE_MS);
+        self.next_call_at = now + REPEAT_PERIOD;
     }
 }
 

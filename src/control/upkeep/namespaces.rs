@@ -1,6 +1,7 @@
 //! Gets the namespaces that the ring names, and keeps the store and the replicas in line
 //! with the copies that they ask for.
 
+use crate::timing::{REPEAT_PERIOD};
 use crate::change::Change;
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
@@ -14,8 +15,6 @@ use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use std::sync::Arc;
 
-/// Milliseconds between two requests for the definitions. The second only makes up for lost messages.
-const ASK_AGAIN_MS: u64 = 250;
 
 /// What this node has last done about its namespaces.
 #[derive(Debug)]
@@ -62,7 +61,7 @@ impl NamespaceWatch {
             && now >= self.next_request_at
         {
             out.tell(others.to_vec(), ControlNotice::NamespacesWanted(wanted));
-            self.next_request_at = now.after_ms(ASK_AGAIN_MS);
+            self.next_request_at = now + REPEAT_PERIOD;
         }
         let table = self.namespaces.table();
         let mut reader = self.view.reader();

@@ -1,6 +1,7 @@
 //! The last step of a shutdown: the node hands its undelivered invalidations over to the others, and
 //! tells them all what has become of its outbox.
 
+use crate::timing::{PATIENCE};
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
@@ -12,10 +13,7 @@ use ringcached_telemetry::Clock;
 use ringcached_wire::{OutboxReport, OutboxState};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// The time after which no further entries are handed over. A full queue takes a fraction of it.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
 /// An outbox that is being closed.
 pub(crate) struct OutboxClosing {
@@ -53,7 +51,7 @@ impl OutboxClosing {
             clock: Arc::clone(clock),
             cluster_clock: cluster_clock.clone(),
             heirs: remotes.close(live, cluster_clock.now()).into(),
-            until: clock.now() + HAND_OVER_MAX,
+            until: clock.now() + PATIENCE,
             portion: None,
             has_handed_over: false,
             last_report: None,

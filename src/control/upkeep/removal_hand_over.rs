@@ -1,6 +1,7 @@
 //! Passes the keys that a stopping node has yet to remove on to other nodes. Those that nobody takes
 //! stay on its list, for the warm file.
 
+use crate::timing::{PATIENCE};
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_protocol::item::Timestamp;
@@ -8,10 +9,7 @@ use ringcached_replication::{PendingRemovals, Removal};
 use ringcached_ring::NodeId;
 use ringcached_wire::HANDED_REMOVALS_MAX;
 use std::collections::VecDeque;
-use std::time::Duration;
 
-/// The time after which no further removals are handed over. A full list takes a fraction of it.
-const HAND_OVER_MAX: Duration = Duration::from_secs(10);
 
 /// A hand-over that is under way.
 pub(crate) struct RemovalHandOver {
@@ -25,7 +23,7 @@ impl RemovalHandOver {
     /// Call it once the node has no clients any more.
     pub(crate) fn begin(removals: &PendingRemovals, live: Vec<NodeId>, now: Timestamp) -> Self {
         removals.close();
-        Self { heirs: live.into(), until: now + HAND_OVER_MAX, sent: None }
+        Self { heirs: live.into(), until: now + PATIENCE, sent: None }
     }
 
     /// Continues, and returns whether there is nothing left to wait for.

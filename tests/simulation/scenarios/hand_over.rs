@@ -6,12 +6,12 @@ use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
-use ringcached_control::HAND_OVER_MS;
+use ringcached_control::BRIEF_PAUSE;
 use ringcached_ring::NodeId;
 
 /// A node returns to the old owners once the coordinator has noticed the timeout and its message
 /// has arrived.
-const ROLLBACK_MS: u64 = HAND_OVER_MS + 50;
+const ROLLBACK_MS: u64 = BRIEF_PAUSE.as_millis() as u64 + 50;
 
 /// How long each node has been in the `hand_over` phase without interruption.
 #[derive(Default)]

@@ -4,8 +4,10 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use ringcached_cluster::{BuiltRings, PlanFlaw, PlannedPhase, RingPhase};
-use ringcached_control::{ControlEffect, PHASE_WAIT_LOG_MS};
+use ringcached_control::{ControlEffect, SETTLING_TIME};
 use ringcached_ring::NodeId;
+
+const PHASE_WAIT_LOG_MS: u64 = SETTLING_TIME.as_millis() as u64;
 
 const KEYS: usize = 50;
 
