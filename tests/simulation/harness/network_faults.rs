@@ -20,6 +20,13 @@ impl World {
         self.close_link_later(other, one, true);
     }
 
+    /// An MTU black hole. Small packets keep the link between two nodes open, but it delivers nothing,
+    /// and the handshake of a new one is too large to get through.
+    pub(crate) fn block_links(&mut self, one: usize, other: usize) {
+        self.trace(&format!("links are blocked between node-{one} and node-{other}"));
+        self.link_cuts.extend([(one, other), (other, one)]);
+    }
+
     /// Partitions the network; `is_on_one_side` selects one side.
     pub(crate) fn partition(&mut self, is_on_one_side: impl Fn(usize) -> bool) {
         for (one, other) in self.pairs() {

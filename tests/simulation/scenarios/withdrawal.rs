@@ -19,6 +19,8 @@ struct Scene {
     world: World,
     fault: Option<Impairment>,
     victims: Vec<usize>,
+    /// For how many milliseconds a starved node runs, and for how many it then stands still.
+    duty_ms: (u64, u64),
     clients: Vec<Client>,
     /// The last acknowledged value of each counter.
     counts: [u64; COUNTERS],
@@ -32,28 +34,32 @@ impl Scene {
             ask(&mut world, &mut Client::new(1), &format!("set count-{key} 0 0 1\r\n0\r\n"));
         }
         let clients = (0..COUNTERS).map(|key| Client::new(1 + key % 2)).collect();
-        Self { world, fault: None, victims: vec![0], clients, counts: [0; COUNTERS] }
+        Self {
+            world,
+            fault: None,
+            victims: vec![0],
+            duty_ms: (20, 380),
+            clients,
+            counts: [0; COUNTERS],
+        }
     }
 
     /// Begins a fault, or ends it.
     fn set_fault(&mut self, fault: Option<Impairment>) {
         self.fault = fault;
-        for other in 1..self.world.nodes.len() {
-            for (from, to) in [(0, other), (other, 0)] {
-                if fault == Some(Impairment::BlockedLinks) {
-                    self.world.stall_link(from, to);
-                } else {
-                    self.world.resume_link(from, to);
-                }
-            }
+        self.world.heal();
+        if fault == Some(Impairment::BlockedLinks) {
+            (1..self.world.nodes.len()).for_each(|other| self.world.block_links(0, other));
         }
     }
 
     fn step(&mut self) {
+        let (runs_ms, stands_ms) = self.duty_ms;
+        let is_stall_due = self.world.now_ms().is_multiple_of(runs_ms + stands_ms);
         for node in 0..self.world.nodes.len() {
             let fault = if self.victims.contains(&node) { self.fault } else { None };
-            if fault == Some(Impairment::Starved) && self.world.now_ms().is_multiple_of(400) {
-                self.world.stall(node, 380);
+            if fault == Some(Impairment::Starved) && is_stall_due {
+                self.world.stall(node, stands_ms);
             }
             if let Some(up) = &self.world.nodes[node].up
                 && fault != Some(Impairment::HungThread)
@@ -99,6 +105,16 @@ impl Scene {
         members.find(id(node)).is_some_and(Member::is_live)
     }
 
+    /// Requires that node 0, which is down, costs no more than a crash for this long.
+    #[track_caller]
+    fn keep_the_write_rate(&mut self, seconds: u64) {
+        let after_crash = 2 * writes_after_a_crash(1, &Plan::DEFAULT);
+        self.work(3500);
+        let writes: Vec<u64> = (0..seconds / 3).map(|_| self.work(3000)).collect();
+        let is_kept = writes.iter().all(|writes| 10 * writes >= 8 * after_crash);
+        assert!(is_kept, "{:?}: {writes:?} writes, not {after_crash}", self.duty_ms);
+    }
+
     #[track_caller]
     fn work_until(&mut self, ms_max: u64, holds: impl Fn(&Self) -> bool) {
         let until = self.world.now_ms() + ms_max;
@@ -109,16 +125,21 @@ impl Scene {
     }
 }
 
+/// The writes in 1.5 s, once the others have taken over from a node that has crashed.
+fn writes_after_a_crash(seed: u64, plan: &Plan) -> u64 {
+    let mut crash = Scene::new(seed, plan);
+    crash.world.kill(0);
+    crash.work_until(6000, |scene| !scene.is_live(0));
+    crash.work(3500);
+    crash.work(1500)
+}
+
 #[test]
 #[ignore = "full suite"]
 fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
     for (seed, plan) in [(1, Plan::DEFAULT), (2, FIVE)] {
         // A node that cannot do its work must cost no more than one that has crashed.
-        let mut crash = Scene::new(seed, &plan);
-        crash.world.kill(0);
-        crash.work_until(6000, |scene| !scene.is_live(0));
-        crash.work(3500);
-        let after_crash = crash.work(1500);
+        let after_crash = writes_after_a_crash(seed, &plan);
         assert!(after_crash > 0);
         for why in ALL {
             let mut scene = Scene::new(seed, &plan);
@@ -137,6 +158,17 @@ fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
             assert!(scene.work(500) > 0);
         }
     }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn no_write_waits_for_a_node_that_tries_to_return_with_blocked_links() {
+    let mut scene = Scene::new(9, &Plan::DEFAULT);
+    scene.set_fault(Some(Impairment::BlockedLinks));
+    scene.work_until(6000, |scene| !scene.is_live(0));
+    let generation = scene.world.nodes[0].generation;
+    scene.keep_the_write_rate(21);
+    assert!(scene.world.nodes[0].generation > generation, "it has not tried");
 }
 
 #[test]
