@@ -63,6 +63,9 @@ impl fmt::Display for Impairment {
 pub struct FitnessInput {
     /// The impairment that the node finds in itself at the moment.
     pub impairment: Option<Impairment>,
+    /// Whether it has just shown itself. Starvation is remembered for a while after the last stall,
+    /// which keeps a node out, but is no reason to leave.
+    pub is_acute: bool,
     /// How well the cluster would do without the node.
     pub cover: Cover,
     /// The node executes nothing, and has announced that.
@@ -144,12 +147,12 @@ impl FitnessJudge {
     /// Judges the node anew. Call it several times a second.
     pub fn check(&mut self, input: FitnessInput, now: Timestamp) {
         use WithdrawalStage as Stage;
-        let FitnessInput { impairment, cover, has_stepped_down } = input;
+        let FitnessInput { impairment, is_acute, cover, has_stepped_down } = input;
         let afresh = impairment.map_or(Stage::Fit, |why| Stage::Impaired { why, since: now });
         self.stage = match (self.stage, impairment) {
             (Stage::Fit, _) | (Stage::Impaired { .. }, None) => afresh,
             (Stage::Impaired { since, .. }, Some(why)) => {
-                if cover == Cover::Full && now >= since + self.notice {
+                if is_acute && cover == Cover::Full && now >= since + self.notice {
                     Stage::SteppingDown { why, since: now }
                 } else {
                     Stage::Impaired { why, since }
@@ -180,27 +183,40 @@ impl FitnessJudge {
 
 /// Tells from the gaps between the ticks of a node whether it is starved of CPU time.
 ///
-/// It is a leaky bucket. Gaps fill it, and time in which the node runs drains it three times as
-/// fast, so it fills only if the node stands still for over three quarters of the time.
+/// A gap costs clients the square of its length, because more requests wait, and each waits longer.
+/// So the longer a gap is, the longer it is remembered, and the node is starved when the gaps that
+/// it remembers add up to two seconds. In gaps of 100 ms, it has to stand still for 70 % of the time,
+/// in gaps of a second for 20 %.
 #[derive(Debug, Default)]
 pub struct StarvationMeter {
     ticked_at: Option<Timestamp>,
-    lost: Duration,
-    is_starved: bool,
+    gaps: Vec<TickGap>,
+    starved_at: Timestamp,
+    /// When the gaps that have starved the node are forgotten.
+    starved_until: Timestamp,
+}
+
+#[derive(Debug)]
+struct TickGap {
+    length: Duration,
+    forgotten_at: Timestamp,
 }
 
 /// Ticks that are this far apart have a gap between them. An idle node ticks every 25 ms, and a
 /// container that has used up its CPU quota stands still for up to 100 ms.
 const GAP_MIN: Duration = Duration::from_millis(75);
 
-/// No gap fills the bucket alone, because a single stall is a case for the failure detector. But one
-/// counts for enough that stalls add up if each is just too short for that detector.
+/// No gap starves a node alone, because a single stall is a case for the failure detector.
 const GAP_COUNTED_MAX: Duration = Duration::from_millis(1500);
 
-/// The size of the bucket. A node is starved from when it is full until it is empty.
+/// The sum of the gaps that starves a node. A gap is remembered for this long, plus
+/// [`MEMORY_FACTOR`] times its length.
 const LOST_MAX: Duration = Duration::from_secs(2);
+const MEMORY_FACTOR: u32 = 8;
 
-const DRAIN_FACTOR: u32 = 3;
+/// How long after a gap starvation is acute. It is no longer than the shortest notice, so the gap
+/// that impairs a node never makes it withdraw as well.
+const ACUTE_TIME: Duration = Duration::from_secs(1);
 
 impl StarvationMeter {
     /// Leaves this much out of the gap before the next tick, because the node has slept on purpose.
@@ -211,18 +227,31 @@ impl StarvationMeter {
     /// Notes a tick.
     pub fn tick(&mut self, now: Timestamp) {
         let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |before| now.since(before));
-        self.lost = if gap >= GAP_MIN {
-            (self.lost + gap.min(GAP_COUNTED_MAX)).min(LOST_MAX)
-        } else {
-            self.lost.saturating_sub(DRAIN_FACTOR * gap)
-        };
-        self.is_starved = self.lost == LOST_MAX || self.is_starved && !self.lost.is_zero();
+        if gap < GAP_MIN {
+            return;
+        }
+        let length = gap.min(GAP_COUNTED_MAX);
+        let forgotten_at = now + LOST_MAX + MEMORY_FACTOR * length;
+        self.gaps.retain(|gap| now < gap.forgotten_at);
+        self.gaps.push(TickGap { length, forgotten_at });
+        // No gap counts for more than twice this one, or a hiccup after two long stalls would pass
+        // for a third.
+        if self.gaps.iter().map(|gap| gap.length.min(2 * length)).sum::<Duration>() >= LOST_MAX {
+            self.starved_at = now;
+            self.starved_until = self.starved_until.max(forgotten_at);
+        }
     }
 
-    /// Whether the node is starved.
+    /// Whether the node is starved. It stays so between stalls that keep coming.
     #[must_use]
-    pub fn is_starved(&self) -> bool {
-        self.is_starved
+    pub fn is_starved(&self, now: Timestamp) -> bool {
+        now < self.starved_until
+    }
+
+    /// Whether the node is starved, and has just stood still.
+    #[must_use]
+    pub fn is_acute(&self, now: Timestamp) -> bool {
+        self.is_starved(now) && now < self.starved_at + ACUTE_TIME
     }
 }
 
@@ -236,19 +265,21 @@ mod tests {
     struct Trial {
         judge: FitnessJudge,
         now: Timestamp,
+        is_acute: bool,
         has_stepped_down: bool,
     }
 
     impl Trial {
         fn new() -> Self {
             let judge = FitnessJudge::new(Duration::from_secs(1));
-            Self { judge, now: Timestamp::default(), has_stepped_down: true }
+            Self { judge, now: Timestamp::default(), is_acute: true, has_stepped_down: true }
         }
 
         /// The milliseconds until the announced fitness changes. None if it stays for 1,000 s.
         fn changes_after(&mut self, impairment: Option<Impairment>, cover: Cover) -> Option<u64> {
             let before = self.judge.fitness();
-            let input = FitnessInput { impairment, cover, has_stepped_down: self.has_stepped_down };
+            let Self { is_acute, has_stepped_down, .. } = *self;
+            let input = FitnessInput { impairment, is_acute, cover, has_stepped_down };
             (100..1_000_000).step_by(100).find(|_| {
                 self.now = self.now.after_ms(100);
                 self.judge.check(input, self.now);
@@ -285,6 +316,16 @@ mod tests {
     }
 
     #[test]
+    fn a_past_impairment_keeps_a_node_out_but_does_not_make_it_withdraw() {
+        let mut trial = Trial { is_acute: false, ..Trial::new() };
+        assert_eq!(trial.withdraw(), None);
+        trial.is_acute = true;
+        assert_eq!(trial.changes_after(Some(WHY), Cover::Full), Some(200));
+        trial.is_acute = false;
+        assert_eq!(trial.changes_after(Some(WHY), Cover::Full), None);
+    }
+
+    #[test]
     fn an_impaired_node_returns_only_if_it_is_needed() {
         let mut trial = Trial::new();
         trial.withdraw();
@@ -305,34 +346,47 @@ mod tests {
         assert_eq!(flap(&mut trial), 5, "it has been fit for long");
     }
 
-    /// Whether a node that runs and stands still in turns is ever starved within this time.
-    fn starves(runs_ms: u64, stands_ms: u64, within_ms: u64) -> bool {
+    /// When a node that runs and stands still in turns is first starved. It must then stay so.
+    fn starves_after_ms(runs_ms: u64, stands_ms: u64) -> Option<u64> {
         let mut meter = StarvationMeter::default();
-        let mut ticks = (0..within_ms).step_by(5).filter(|ms| ms % (runs_ms + stands_ms) < runs_ms);
-        ticks.any(|ms| {
-            meter.tick(Timestamp::from_unix_ms(ms));
-            meter.is_starved()
-        })
+        let ticks = (0..600_000).step_by(5).filter(|ms| ms % (runs_ms + stands_ms) < runs_ms);
+        let mut verdicts = ticks.map(|ms| {
+            let now = Timestamp::from_unix_ms(ms);
+            meter.tick(now);
+            meter.is_starved(now).then_some(ms)
+        });
+        let first = verdicts.find_map(|starved_at| starved_at);
+        assert!(verdicts.all(|starved_at| starved_at.is_some()), "{runs_ms}/{stands_ms}");
+        first
     }
 
     #[test]
-    fn only_a_node_that_mostly_stands_still_is_starved() {
-        assert!(starves(20, 380, 3000));
-        assert!(starves(5, 95, 3000), "a CPU quota of 5 %");
-        assert!(starves(250, 2250, 6000), "stalls that are too short to be declared down");
-        assert!(!starves(150, 350, 600_000), "a busy machine");
-        assert!(!starves(5, 45, 600_000), "short waits");
-        assert!(!starves(1000, 60_000, 600_000), "single stalls");
+    fn the_longer_its_stalls_are_the_fewer_starve_a_node() {
+        assert_eq!(starves_after_ms(5, 95), Some(2000), "a CPU quota of 5 %");
+        assert_eq!(starves_after_ms(20, 380), Some(2400));
+        assert_eq!(starves_after_ms(150, 350), Some(3000));
+        assert_eq!(starves_after_ms(500, 1000), Some(3000));
+        assert_eq!(starves_after_ms(1000, 2000), Some(6000));
+        assert_eq!(starves_after_ms(250, 2250), Some(5000), "too short to be declared down");
+        assert_eq!(starves_after_ms(10_000, 2000), Some(24_000));
+        assert_eq!(starves_after_ms(100, 100), None, "a busy machine");
+        assert_eq!(starves_after_ms(650, 350), None, "a busy machine");
+        assert_eq!(starves_after_ms(5, 45), None, "short waits");
+        assert_eq!(starves_after_ms(1000, 60_000), None, "single stalls");
     }
 
     #[test]
-    fn starvation_ends_when_the_node_has_run_for_a_while() {
+    fn starvation_is_acute_for_a_second_and_ends_when_the_stalls_are_forgotten() {
+        let at = Timestamp::from_unix_ms;
         let mut meter = StarvationMeter::default();
-        let mut is_starved_at = |ms| {
-            meter.tick(Timestamp::from_unix_ms(ms));
-            meter.is_starved()
-        };
-        assert_eq!((0..).step_by(500).find(|&ms| is_starved_at(ms)), Some(2000));
-        assert_eq!((2000..).step_by(25).find(|&ms| !is_starved_at(ms)), Some(2675));
+        for ms in [0, 1000, 2000, 2100] {
+            meter.tick(at(ms));
+        }
+        assert_eq!(
+            (2100..20_000).find(|&ms| !meter.is_acute(at(ms))),
+            Some(3000),
+            "2100 is a hiccup"
+        );
+        assert_eq!((2100..20_000).find(|&ms| !meter.is_starved(at(ms))), Some(12_000));
     }
 }

@@ -83,7 +83,7 @@ mod tests {
             meter.excuse(timer.tick(now));
             meter.tick(now);
         }
-        (timer.pace(), meter.is_starved())
+        (timer.pace(), meter.is_starved(Timestamp::from_unix_ms(now_ms)))
     }
 
     #[test]

@@ -100,7 +100,12 @@ impl Symptoms {
             self.heartbeats.mark_stuck(Duration::from_millis(CALL_MS), now);
             return Some(Impairment::HungThread);
         }
-        self.starvation.is_starved().then_some(Impairment::Starved)
+        self.starvation.is_starved(now).then_some(Impairment::Starved)
+    }
+
+    /// Whether an impairment that was found is more than a memory.
+    pub(crate) fn is_acute(&self, found: Option<Impairment>, now: Timestamp) -> bool {
+        found != Some(Impairment::Starved) || self.starvation.is_acute(now)
     }
 
     /// Probes some of the other serving nodes, which are sorted by ID. Returns whether none of them

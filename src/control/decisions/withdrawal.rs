@@ -80,7 +80,8 @@ impl Withdrawal {
         // The cover takes a pass over all slots, and does not matter to a fit node.
         let cover = if was_out || impairment.is_some() { self.cover(known) } else { Cover::Full };
         let has_stepped_down = known.info().state == NodeState::Joining;
-        self.judge.check(FitnessInput { impairment, cover, has_stepped_down }, now);
+        let is_acute = self.symptoms.is_acute(impairment, now);
+        self.judge.check(FitnessInput { impairment, is_acute, cover, has_stepped_down }, now);
         let mut changes = Vec::new();
         let fitness = self.judge.fitness();
         if fitness != known.info().fitness {
@@ -113,7 +114,7 @@ impl Withdrawal {
         // If gossip fails too, this is a network partition, in which both sides keep serving.
         let has_gossip =
             known.members().iter().all(|(_, member)| member.liveness != Liveness::Suspect);
-        of_threads.or((is_blocked && has_gossip).then_some(Impairment::BlockedLinks))
+        (is_blocked && has_gossip).then_some(Impairment::BlockedLinks).or(of_threads)
     }
 
     /// How well the cluster would do without this node.

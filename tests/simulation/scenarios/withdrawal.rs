@@ -162,6 +162,21 @@ fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
 
 #[test]
 #[ignore = "full suite"]
+fn a_node_that_keeps_stalling_stays_out_until_that_ends() {
+    for duty_ms in [(1000, 2000), (500, 1000), (150, 350)] {
+        let mut scene = Scene { duty_ms, ..Scene::new(8, &Plan::DEFAULT) };
+        scene.set_fault(Some(Impairment::Starved));
+        scene.work_until(12_000, |scene| scene.fitness(0).is_withdrawn());
+        let generation = scene.world.nodes[0].generation;
+        scene.keep_the_write_rate(12);
+        assert_eq!(scene.world.nodes[0].generation, generation, "{duty_ms:?}: it has returned");
+        scene.set_fault(None);
+        scene.work_until(20_000, |scene| scene.is_live(0) && scene.world.is_settled());
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
 fn no_write_waits_for_a_node_that_tries_to_return_with_blocked_links() {
     let mut scene = Scene::new(9, &Plan::DEFAULT);
     scene.set_fault(Some(Impairment::BlockedLinks));
@@ -169,6 +184,36 @@ fn no_write_waits_for_a_node_that_tries_to_return_with_blocked_links() {
     let generation = scene.world.nodes[0].generation;
     scene.keep_the_write_rate(21);
     assert!(scene.world.nodes[0].generation > generation, "it has not tried");
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_has_stalled_twice_stays() {
+    let mut scene = Scene::new(10, &Plan::DEFAULT);
+    scene.clients.truncate(2);
+    for _ in 0..2 {
+        scene.world.stall(0, 2000);
+        scene.work(3000);
+    }
+    scene.work_until(15_000, |scene| {
+        assert!(!scene.fitness(0).is_withdrawn());
+        scene.fitness(0) == Fitness::Fit
+    });
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_cluster_that_stalls_everywhere_keeps_its_nodes_even_if_one_is_the_last_to_recover() {
+    let mut scene = Scene { duty_ms: (500, 1000), ..Scene::new(11, &Plan::DEFAULT) };
+    scene.set_fault(Some(Impairment::Starved));
+    for (victims, seconds) in [(vec![0, 1, 2], 12), (vec![0], 3), (vec![], 12)] {
+        scene.victims = victims;
+        for _ in 0..seconds / 3 {
+            assert!(scene.work(3000) > 0);
+            assert!((0..3).all(|node| !scene.fitness(node).is_withdrawn()));
+        }
+    }
+    assert!((0..3).all(|node| scene.fitness(node) == Fitness::Fit));
 }
 
 #[test]
