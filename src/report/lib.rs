@@ -37,7 +37,8 @@ pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use namespace::NamespaceReport;
 pub use node::{
     ActivityLists, DropReport, Event, EventLevel, FlushReport, HotKey, KeyPrefix, LargeKey,
-    Latency, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest, Traffic,
+    Latency, LossReport, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest,
+    Traffic,
 };
 pub use prefix_load::PrefixLoad;
 pub use problem::{Health, Problem, Severity};

@@ -55,6 +55,8 @@ pub struct NodeReport {
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.
     pub last_flush: Option<FlushReport>,
+    /// The keys that the node has seen lose all their copies in the last hour. Null if there are none.
+    pub lost_keys: Option<LossReport>,
     /// What the node has dropped for safety, for each reason that came up in the last ten minutes.
     pub drops: Vec<DropReport>,
     /// The slots whose older items the node hides, until it learns whether they were overwritten.
@@ -106,6 +108,19 @@ pub struct FlushReport {
     pub ago_s: f64,
     /// The address of the client.
     pub client: String,
+}
+
+/// Keys whose owners were all down at once, and have not returned with their items.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct LossReport {
+    /// Seconds since the latest loss.
+    pub ago_s: f64,
+    /// The share of all keys, from 0 to 1.
+    pub share: f64,
+    /// The names of their owners.
+    pub nodes: Vec<String>,
 }
 
 /// Items that were dropped because they may have been out of date.

@@ -19,6 +19,7 @@ mod hot_keys;
 mod key_sample;
 mod latency;
 mod log;
+mod losses;
 mod namespace_counters;
 mod per_thread;
 mod prefix_loads;
@@ -50,6 +51,7 @@ pub use latency::{
     BatchMarks, COMMANDS, CommandLatencies, Latencies, LatencySum, RequestCounts, RequestPath,
 };
 pub use log::{Log, LogFormat};
+pub use losses::{CopyHolder, RecentLosses};
 pub use namespace_counters::{Counted, NamespaceCounters, NamespaceTotals};
 pub use per_thread::PerThread;
 pub use prefix_loads::PrefixLoads;

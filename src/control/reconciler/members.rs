@@ -1,6 +1,6 @@
 //! The consequences of a change among the members.
 
-use super::Reconciler;
+use super::{Reconciler, losses};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use ringcached_cluster::{
@@ -20,6 +20,8 @@ impl Reconciler {
             let percent = (lost.len() * 100).div_ceil(self.store.replica().slots() as usize);
             out.push(ControlEffect::LogLostKeys(percent));
             self.store.replica().mark_slots_lost(lost.into_iter(), now);
+            let members = self.known.members();
+            self.router.view(|view| losses::record(&self.repairs.losses, view, members, now));
         }
     }
 
@@ -101,6 +103,7 @@ impl Reconciler {
     fn apply_member_change(&mut self, change: MemberChange, out: &mut EffectQueue) {
         let node = change.node;
         self.status.record_departure(&change, &self.known);
+        losses::retract(&self.repairs.losses, self.known.members().find(node), self.clock.now());
         self.takeover.handle_member_change(&change, &self.known);
         // The coordinator may not have noticed the absence.
         if matches!(change.what, MemberChangeKind::Down | MemberChangeKind::Returned)

@@ -5,6 +5,7 @@
 //! controller calls it.
 
 mod fallback;
+mod losses;
 mod members;
 mod own_state;
 mod recovering;

@@ -85,6 +85,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         stalled_share: statistics.delays.stalled_share(now),
         last_flush: last_flush(statistics, now),
         drops: statistics.repairs.drops.reports(now),
+        lost_keys: statistics.repairs.losses.report(now),
         hidden_slots: statistics.repairs.purges.hidden_slots(),
         removals_pending: statistics.removals.len() as u64,
         removals_dropped: statistics.removals.dropped_unflushed(),

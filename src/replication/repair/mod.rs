@@ -29,7 +29,7 @@ use crate::repair::stale_slots::StaleSlots;
 use crate::repair::transfers::Transfers;
 use ringcached_protocol::item::Version;
 use ringcached_recovery::Purges;
-use ringcached_telemetry::RecentDrops;
+use ringcached_telemetry::{RecentDrops, RecentLosses};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -47,6 +47,8 @@ pub struct Repairs {
     pub purges: Arc<Purges>,
     /// Why items were dropped lately.
     pub drops: RecentDrops,
+    /// The keys that lost all their copies lately.
+    pub losses: RecentLosses,
     last_own_version: AtomicU64,
     incomplete_below: AtomicU64,
 }

@@ -154,6 +154,8 @@ impl ClusterReport {
                  comes back with its data",
                 share(ring.slots_without_copy)
             )));
+        } else {
+            problems.extend(self.lost_keys());
         }
         let short = ring.slots_with_too_few_copies.saturating_sub(ring.slots_without_copy);
         let is_planned =
@@ -179,6 +181,21 @@ impl ClusterReport {
         problems.extend(self.stopped_members());
         problems.extend(self.too_few_members());
         problems
+    }
+
+    /// The greatest loss that a node has seen, because one that started later has missed a part.
+    fn lost_keys(&self) -> Option<Problem> {
+        let losses = self.reports().filter_map(|(_, report)| report.lost_keys.as_ref());
+        let loss = losses.max_by(|one, other| one.share.total_cmp(&other.share))?;
+        let names: Vec<&str> = loss.nodes.iter().map(String::as_str).collect();
+        let message = format!(
+            "{} ago, {} of keys lost all their copies, because {} went down: they miss until they \
+             are written again",
+            span(loss.ago_s),
+            percent(loss.share),
+            listed(&names)
+        );
+        Some(Problem::notice(message).about(&names))
     }
 
     fn stopped_members(&self) -> Option<Problem> {

@@ -474,6 +474,22 @@ fn dropped_and_hidden_items_are_named() {
 }
 
 #[test]
+fn lost_keys_are_still_named_when_they_have_new_owners() {
+    let loss = |share| {
+        Some(crate::LossReport { ago_s: 300.0, share, nodes: vec!["d".to_owned(), "e".to_owned()] })
+    };
+    let notice = "5 min ago, 10% of keys lost all their copies, because d and e went down";
+    expect(Healthy, &[notice], |cluster| {
+        report(cluster, 0).lost_keys = loss(0.05);
+        report(cluster, 1).lost_keys = loss(0.1);
+    });
+    expect(Critical, &["less than 1% of keys have no live copy"], |cluster| {
+        report(cluster, 0).lost_keys = loss(0.1);
+        ring(cluster).slots_without_copy = 1;
+    });
+}
+
+#[test]
 fn failed_writes_are_only_critical_once_their_keys_are_forgotten() {
     let pending =
         "other nodes may still serve old values for 3 of the sets and deletes that failed on b";

@@ -297,3 +297,32 @@ fn a_series_of_deaths_delays_a_removal_by_at_most_one_grace_period() {
     });
     assert_eq!(sizes, [7, 7, 5]);
 }
+
+fn lost_keys(world: &World, node: usize) -> Option<(f64, Vec<String>)> {
+    let losses = &world.nodes[node].up.as_ref().unwrap().parts.repairs.losses;
+    losses.report(world.now_at(node)).map(|loss| (loss.share, loss.nodes))
+}
+
+#[test]
+fn keys_stay_lost_if_their_owners_return_empty() {
+    let mut world = world();
+    world.kill(1);
+    world.kill(2);
+    wait_until_all_know_of_the_deaths(&mut world);
+    world.start(1, true);
+    world.start(2, true);
+    wait_until_settled(&mut world, 4, "after the restarts");
+    let (share, nodes) = lost_keys(&world, 0).unwrap();
+    assert_eq!(nodes, ["node-1", "node-2"]);
+    assert!((0.3..0.37).contains(&share), "{share}");
+}
+
+#[test]
+fn keys_are_not_lost_if_their_owners_were_only_out_of_reach() {
+    let mut world = world();
+    world.partition(|node| node == 0);
+    wait_until(&mut world, "the loss", |world| lost_keys(world, 0).is_some());
+    world.heal();
+    wait_until_settled(&mut world, 4, "after the heal");
+    assert_eq!([0, 1, 2].map(|node| lost_keys(&world, node)), [None, None, None]);
+}
