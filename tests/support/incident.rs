@@ -18,12 +18,12 @@ pub(crate) struct Repeating {
 }
 
 impl Repeating {
-    /// Freezes a node for half of each second.
+    /// Freezes a node for a third of each second, which makes it slow, but is too little for it to withdraw.
     pub(crate) fn freezes(node: &Node) -> Self {
         let pid = node.pid();
         Self::every(Duration::from_secs(1), move || {
             send_signal("STOP", pid);
-            thread::sleep(Duration::from_millis(500));
+            thread::sleep(Duration::from_millis(320));
             send_signal("CONT", pid);
         })
     }

@@ -110,7 +110,7 @@ fn a_flush_and_a_hot_key_are_reported() {
 }
 
 #[test]
-fn a_node_that_is_frozen_half_of_the_time_is_reported() {
+fn a_node_that_is_frozen_a_third_of_the_time_is_reported() {
     let mut on_call = OnCall::watch(Cluster::builder().nodes(4).start());
     let slow = "node-3";
     let requests = (0..50).map(|key| format!("ms key-{key} 1\r\nx\r\nmg key-{key}0\r\n"));

@@ -129,7 +129,7 @@ fn a_planned_scale_in_is_no_failure() {
 
 #[test]
 #[ignore = "full suite"]
-fn a_node_that_is_frozen_half_of_the_time_is_the_only_one_blamed() {
+fn a_node_that_is_frozen_a_third_of_the_time_is_the_only_one_blamed() {
     let cluster = Cluster::builder().nodes(4).flags("--slow-request 200ms").start();
     let frozen = "node-3";
     let writes =
