@@ -30,7 +30,8 @@ pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 /// The copies of one batch of requests, or of one step of a slot sync.
 #[derive(Debug, Default)]
 pub(crate) struct CopyBatch {
-    calls: Vec<CopyCall>,
+    /// Room for more would make the batch too large for the allocator's fast path.
+    calls: SmallVec<[CopyCall; 2]>,
     invalidations: Vec<(NodeId, Holding)>,
     journaled: Vec<KeyHash>,
     waits: SmallVec<[WriteWait; 2]>,
@@ -191,10 +192,6 @@ impl CopyBatch {
         known.unwrap_or_else(|| {
             // A transfer message is nearly always filled, so its buffer is allocated at full size.
             let capacity = if self.is_transfer { BULK_TURN_ROOM_BYTES } else { 0 };
-            if self.calls.is_empty() {
-                // The usual room for four is too large for the allocator's fast path.
-                self.calls = Vec::with_capacity(2);
-            }
             self.calls.push(CopyCall::new(to, capacity));
             self.calls.len() - 1
         })

@@ -30,8 +30,9 @@ pub(crate) const EXPIRY_SLACK_S: u32 = 2;
 /// when it [finishes](Self::finish), or else when it is dropped, so not even a panic loses them.
 pub struct Executor<'a> {
     worker: &'a Worker,
-    /// None until something is written in a cluster.
-    copies: Option<CopyBatch>,
+    /// None until something is written in a cluster. It is boxed, because every batch of reads moves the
+    /// executor too.
+    copies: Option<Box<CopyBatch>>,
     /// The node that replaces its mirror of the current request's key by itself.
     mirroring_writer: Option<NodeId>,
     /// The version that such a request has stored.
@@ -141,13 +142,13 @@ impl<'a> Executor<'a> {
     /// The bytes of the keys and values to send.
     #[inline]
     pub fn copied_bytes(&self) -> usize {
-        self.copies.as_ref().map_or(0, CopyBatch::bytes)
+        self.copies.as_deref().map_or(0, CopyBatch::bytes)
     }
 
     /// Whether there are so many copies that further writes belong in another batch.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.copies.as_ref().is_some_and(CopyBatch::is_full)
+        self.copies.as_deref().is_some_and(CopyBatch::is_full)
     }
 
     /// Reads an item, and does nothing else.
@@ -234,7 +235,7 @@ impl<'a> Executor<'a> {
 
     #[inline]
     fn end_request(&mut self) -> WaitSet {
-        self.copies.as_mut().map(CopyBatch::end_request).unwrap_or_default()
+        self.copies.as_deref_mut().map(CopyBatch::end_request).unwrap_or_default()
     }
 
     /// Leaves it to this node to replace its mirror after the next request.
