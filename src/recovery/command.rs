@@ -39,4 +39,4 @@ pub enum RecoveryCommand<W> {
     ReportDropped(u64, DropReason),
 }
 
-pub(crate) type Commands<W> = Vec<RecoveryCommand<W>>;
+pub(crate) type RecoveryCommands<W> = Vec<RecoveryCommand<W>>;

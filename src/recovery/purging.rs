@@ -1,11 +1,11 @@
 //! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
 //! and those that the epochs name. They are retired at once, and a purge frees their memory.
 
-use crate::command::{Commands, RecoveryCommand};
+use crate::command::{RecoveryCommands, RecoveryCommand};
 use crate::epochs::{Cleanup, CleanupCause, Journal, SlotList};
 use crate::owned_slots::OwnedSlots;
 use crate::purge_walk::Purges;
-use crate::situation::{Situation, Stage};
+use crate::situation::{Situation, LifeStage};
 use crate::trust::Trust;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::Version;
@@ -82,11 +82,11 @@ impl Purging {
         view: &ClusterView,
         before: &ClusterView,
         known: &Situation<'_>,
-        out: &mut Commands<W>,
+        out: &mut RecoveryCommands<W>,
     ) {
         let me = known.me.node;
         let borrowed: SlotSet = view.fallback_slots(me).into_iter().collect();
-        let kept: SlotSet = if known.is_on_ring(me) || known.stage != Stage::Joining {
+        let kept: SlotSet = if known.is_on_ring(me) || known.stage != LifeStage::Joining {
             let mut kept = self.owned.of(vec![me], view, known.rings);
             kept.insert_all(&borrowed);
             if view.is_returning(me) && !view.has_new_primaries() {
@@ -128,7 +128,7 @@ impl Purging {
         self.borrowed = borrowed;
     }
 
-    pub(crate) fn advance<W>(&mut self, out: &mut Commands<W>) {
+    pub(crate) fn advance<W>(&mut self, out: &mut RecoveryCommands<W>) {
         if self.purge.is_some() && self.purges.are_finished() {
             self.purge = None;
             self.store.retirement().end_retirement();
@@ -143,7 +143,7 @@ impl Purging {
     }
 
     /// Asks for what has to follow the changes so far.
-    pub(crate) fn finish<W>(&mut self, known: &Situation<'_>, out: &mut Commands<W>) {
+    pub(crate) fn finish<W>(&mut self, known: &Situation<'_>, out: &mut RecoveryCommands<W>) {
         if mem::take(&mut self.has_begun_purge) {
             out.push(RecoveryCommand::Purge);
         }
@@ -157,7 +157,7 @@ impl Purging {
         (0..self.store.replica().slots()).filter(|&slot| !self.kept.contains(slot)).collect()
     }
 
-    fn report_drops<W>(&mut self, out: &mut Commands<W>) {
+    fn report_drops<W>(&mut self, out: &mut RecoveryCommands<W>) {
         for (reason, reported) in DropReason::ALL.into_iter().zip(&mut self.reported) {
             let total = self.store.retirement().dropped(reason);
             let items = total - mem::replace(reported, total);

@@ -2,7 +2,7 @@
 //! carries their reports and cleanups to where they belong.
 
 use crate::client_hold::ClientHold;
-use crate::command::{Commands, RecoveryCommand};
+use crate::command::{RecoveryCommands, RecoveryCommand};
 use crate::epochs::{
     EpochId, EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
 };
@@ -12,7 +12,7 @@ use crate::outage::{Census, LogUse, Outage, OwnerFate};
 use crate::presence::Presence;
 use crate::purge_walk::Purges;
 use crate::purging::Purging;
-use crate::situation::{Situation, Stage, WritesEnded};
+use crate::situation::{Situation, LifeStage, WritesEnded};
 use crate::trust::Trust;
 use ringcached_cluster::{ClusterView, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
@@ -291,7 +291,7 @@ impl<W> Recovery<W> {
         if now >= mem::replace(&mut self.advanced_at, now) + self.detection_time * 3 / 4 {
             self.epochs.enter_quarantine(now);
         }
-        let is_unheard = known.stage == Stage::ShuttingDown || known.me.fitness.is_withdrawn();
+        let is_unheard = known.stage == LifeStage::ShuttingDown || known.me.fitness.is_withdrawn();
         self.epochs.set_unheard(is_unheard, now);
         self.epochs.set_dismissed(known.membership.dismissed());
         let view = Arc::clone(&self.handles.view.load());
@@ -344,7 +344,7 @@ impl<W> Recovery<W> {
         self.epochs.set_contacts(&contacts.map(facts).collect::<Vec<_>>());
     }
 
-    fn apply_cleanups(&mut self, known: &Situation<'_>, now: Timestamp, out: &mut Commands<W>) {
+    fn apply_cleanups(&mut self, known: &Situation<'_>, now: Timestamp, out: &mut RecoveryCommands<W>) {
         let trust = &self.handles.trust;
         let cleanups = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
@@ -369,7 +369,7 @@ impl<W> Recovery<W> {
         view: &ClusterView,
         known: &Situation<'_>,
         now: Timestamp,
-        out: &mut Commands<W>,
+        out: &mut RecoveryCommands<W>,
     ) -> bool {
         let mut newcomers = known.membership.live_others();
         newcomers.retain(|&node| {
@@ -406,7 +406,7 @@ impl<W> Recovery<W> {
             self.epochs.is_informed()
                 && newcomers.iter().all(|&node| self.presence.is_present(node))
         };
-        let is_joining = known.stage == Stage::Joining && known.is_on_ring(known.me.node);
+        let is_joining = known.stage == LifeStage::Joining && known.is_on_ring(known.me.node);
         let is_needed = known.executes()
             || !self.journaling.is_idle()
             || is_joining && !has_stopped && (own.is_some() || may_open());
@@ -450,7 +450,7 @@ impl<W> Recovery<W> {
         EpochTerms { present: self.presence.present(), witness, journaled, unjournaled }
     }
 
-    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut Commands<W>) {
+    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut RecoveryCommands<W>) {
         if self.handles.store.versions().last_version() == Version::ZERO {
             self.epochs.close_unused();
         }

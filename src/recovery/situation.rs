@@ -13,7 +13,7 @@ pub struct Situation<'a> {
     /// This node.
     pub me: &'a NodeInfo,
     /// What it is doing.
-    pub stage: Stage,
+    pub stage: LifeStage,
     /// The ring that it applies.
     pub rings: Option<&'a RingState>,
     /// The other nodes.
@@ -26,7 +26,7 @@ pub struct Situation<'a> {
 
 /// The part of a node's lifecycle that matters to recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum LifeStage {
     /// It is new or has been away, and does not execute yet.
     Joining,
     /// It executes requests.
@@ -42,7 +42,7 @@ pub type WritesEnded = Box<dyn FnMut() -> bool>;
 
 impl Situation<'_> {
     pub(crate) fn executes(&self) -> bool {
-        self.stage == Stage::Executing
+        self.stage == LifeStage::Executing
     }
 
     /// Whether a node owns slots before or after the present ring change.

@@ -23,7 +23,7 @@ const SIDE_EFFECTS: [(&str, &str); 9] = [
     ("the terminal", "stdin stdout stderr dbg! print! println! eprint! eprintln!"),
     ("locks", "Mutex RwLock Condvar Barrier Once OnceLock LazyLock atomic mpsc"),
     ("files", "fs include! include_bytes! include_str!"),
-    ("the operating system", "os env env! option_env! process"),
+    ("the operating system", "os env env! option_env! process::"),
     ("threads", "thread thread_local! async await"),
     ("a random order", "HashMap HashSet hash_map hash_set RandomState"),
     ("a mutable global", "static"),
@@ -46,10 +46,13 @@ fn pure_crates_have_no_side_effects() {
 
 fn side_effect(line: &str) -> Option<String> {
     let code = code(line);
-    let mut words = code.split(|c: char| !c.is_alphanumeric() && !"_!'".contains(c));
-    let kind =
-        |word| SIDE_EFFECTS.iter().find(|(_, names)| names.split(' ').any(|name| name == word));
-    words.find_map(kind).map(|&(kind, _)| kind.to_owned())
+    let words = || code.split(|c: char| !c.is_alphanumeric() && !"_!'".contains(c));
+    // A module whose name is also a good one for a variable only counts in a path.
+    let is_used = |name: &str| {
+        if name.ends_with("::") { code.contains(name) } else { words().any(|word| word == name) }
+    };
+    let effect = SIDE_EFFECTS.iter().find(|(_, names)| names.split(' ').any(is_used));
+    effect.map(|&(kind, _)| kind.to_owned())
 }
 
 #[test]

@@ -12,7 +12,7 @@ const CHANGES_MAX: usize = 500;
 pub(super) struct MembershipLog {
     /// The nodes in the last report, by name. None until this node serves: before that it is still
     /// discovering members that were there all along.
-    nodes: Option<BTreeMap<String, Presence>>,
+    nodes: Option<BTreeMap<String, LastSeen>>,
     /// Oldest first.
     changes: VecDeque<MembershipChange>,
 }
@@ -44,7 +44,7 @@ enum MembershipChangeKind {
 
 /// The last settled state of a node: it serves, or it is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Presence {
+enum LastSeen {
     Up { generation: u64 },
     Away,
 }
@@ -64,10 +64,10 @@ impl MembershipLog {
             if !is_first && let Some(kind) = change(was, member) {
                 self.add(now_ms, name, kind);
             }
-            nodes.extend(presence(member).or(was).map(|is| (name.to_owned(), is)));
+            nodes.extend(last_seen(member).or(was).map(|is| (name.to_owned(), is)));
         }
         // A drained node may be forgotten between two reports.
-        for (name, _) in before.iter().filter(|&(_, &was)| was != Presence::Away) {
+        for (name, _) in before.iter().filter(|&(_, &was)| was != LastSeen::Away) {
             self.add(now_ms, name, MembershipChangeKind::Left);
         }
         self.nodes = Some(nodes);
@@ -90,21 +90,21 @@ fn is_serving(member: &MemberReport) -> bool {
 }
 
 /// None while the node is joining or leaving, because the outcome is still open.
-fn presence(member: &MemberReport) -> Option<Presence> {
+fn last_seen(member: &MemberReport) -> Option<LastSeen> {
     if member.health == "down" {
-        Some(Presence::Away)
+        Some(LastSeen::Away)
     } else {
-        is_serving(member).then_some(Presence::Up { generation: member.generation })
+        is_serving(member).then_some(LastSeen::Up { generation: member.generation })
     }
 }
 
-fn change(was: Option<Presence>, member: &MemberReport) -> Option<MembershipChangeKind> {
-    let is = presence(member).filter(|&is| Some(is) != was)?;
+fn change(was: Option<LastSeen>, member: &MemberReport) -> Option<MembershipChangeKind> {
+    let is = last_seen(member).filter(|&is| Some(is) != was)?;
     match (was, is) {
-        (None, Presence::Up { .. }) => Some(MembershipChangeKind::Joined),
-        (Some(_), Presence::Up { .. }) => Some(MembershipChangeKind::Rejoined),
-        (None, Presence::Away) => None,
-        (Some(_), Presence::Away) => Some(match member.state {
+        (None, LastSeen::Up { .. }) => Some(MembershipChangeKind::Joined),
+        (Some(_), LastSeen::Up { .. }) => Some(MembershipChangeKind::Rejoined),
+        (None, LastSeen::Away) => None,
+        (Some(_), LastSeen::Away) => Some(match member.state {
             MemberState::Left => MembershipChangeKind::Left,
             MemberState::Stopped => MembershipChangeKind::Stopped,
             _ => MembershipChangeKind::Down,

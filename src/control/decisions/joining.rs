@@ -11,7 +11,7 @@ use crate::knowledge::lifecycle::LifecycleInput;
 use crate::state::ControlState;
 use ringcached_cluster::{Bootstrap, NodeState, Quorum, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
-use ringcached_recovery::Stage;
+use ringcached_recovery::LifeStage;
 use ringcached_replication::Authority;
 use ringcached_ring::{NodeId, RingError};
 use std::collections::BTreeSet;
@@ -58,7 +58,7 @@ impl Joiner {
         now: Timestamp,
     ) -> Result<Vec<Change>, RingError> {
         let known = state.known;
-        if known.lifecycle().stage() != Stage::Joining {
+        if known.lifecycle().stage() != LifeStage::Joining {
             return Ok(vec![Change::JoinWait(None)]);
         }
         let peers = &known.required_syncs(now);

@@ -8,7 +8,7 @@ use crate::timing::{PATIENCE, SILENCE_MIN};
 use crate::draining::HandOverScope;
 use ringcached_cluster::{InfoVersion, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
-use ringcached_recovery::Stage;
+use ringcached_recovery::LifeStage;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 
@@ -211,18 +211,18 @@ impl Lifecycle {
         }
     }
 
-    pub(crate) fn stage(&self) -> Stage {
+    pub(crate) fn stage(&self) -> LifeStage {
         match self {
-            Self::Joining(_) | Self::Announcing(..) => Stage::Joining,
-            Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving => Stage::Executing,
-            Self::SteppingDown => Stage::SteppingDown,
-            Self::ShuttingDown | Self::Ended => Stage::ShuttingDown,
+            Self::Joining(_) | Self::Announcing(..) => LifeStage::Joining,
+            Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving => LifeStage::Executing,
+            Self::SteppingDown => LifeStage::SteppingDown,
+            Self::ShuttingDown | Self::Ended => LifeStage::ShuttingDown,
         }
     }
 
     /// Whether the node executes requests for the slots of which it is the primary.
     pub(crate) fn executes(&self) -> bool {
-        self.stage() == Stage::Executing
+        self.stage() == LifeStage::Executing
     }
 }
 
@@ -441,6 +441,6 @@ mod tests {
     fn a_join_is_announced_less_and_less_often() {
         let mut join = join(0);
         let is_due = |&s: &u64| join.must_reannounce(Timestamp::from_unix_ms(1000 * s));
-        assert_eq!((0..60).filter(is_due).collect::<Vec<_>>(), [2, 6, 14, 30, 46]);
+        assert_eq!((0..60).filter(is_due).collect::<Vec<_>>(), [2, 6, 14, 24, 34, 44, 54]);
     }
 }

@@ -9,8 +9,6 @@ use ringcached_recovery::{Recovery, RecoveryCommand, Situation};
 use ringcached_replication::JournalWait;
 use ringcached_ring::NodeId;
 
-type Command = RecoveryCommand<JournalWait>;
-
 impl Reconciler {
     /// Brings the epochs and the store in line with all inputs so far.
     pub(crate) fn advance_recovery(&mut self, out: &mut EffectQueue) {
@@ -50,7 +48,7 @@ impl Reconciler {
     pub(super) fn recover(
         &mut self,
         out: &mut EffectQueue,
-        step: impl FnOnce(&mut Recovery<JournalWait>, &Situation<'_>) -> Vec<Command>,
+        step: impl FnOnce(&mut Recovery<JournalWait>, &Situation<'_>) -> Vec<RecoveryCommand<JournalWait>>,
     ) {
         let situation = self.known.situation(self.authority.lacks_write_quorum());
         for command in step(&mut self.recovery, &situation) {
@@ -58,27 +56,27 @@ impl Reconciler {
         }
     }
 
-    fn obey(&mut self, command: Command, out: &mut EffectQueue) {
+    fn obey(&mut self, command: RecoveryCommand<JournalWait>, out: &mut EffectQueue) {
         let now = self.clock.now();
         match command {
-            Command::Report(node, report) => {
+            RecoveryCommand::Report(node, report) => {
                 out.tell(vec![node], ControlNotice::Epochs(encode_epochs(&report)));
             }
-            Command::Witness { epoch, witness, keys, answer } => {
+            RecoveryCommand::Witness { epoch, witness, keys, answer } => {
                 let hashes = keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
                 let call = ControlCall::WitnessJournal { epoch, witness, hashes };
                 out.send(Transmit::call_for(witness.node, call, now, answer));
             }
-            Command::Acknowledge(writes) => writes.into_iter().for_each(JournalWait::finish),
-            Command::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
-            Command::Resync(node) => self.syncs.resync(node),
-            Command::InvalidateCaches => self.view.invalidate_caches(),
-            Command::MarkIncomplete => {
+            RecoveryCommand::Acknowledge(writes) => writes.into_iter().for_each(JournalWait::finish),
+            RecoveryCommand::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
+            RecoveryCommand::Resync(node) => self.syncs.resync(node),
+            RecoveryCommand::InvalidateCaches => self.view.invalidate_caches(),
+            RecoveryCommand::MarkIncomplete => {
                 let version_time = self.store.versions().version_time(now);
                 self.repairs.set_incomplete_below(Version::start_of(version_time));
             }
-            Command::Purge => self.repairs.transfers.wake(),
-            Command::ReportDropped(items, reason) => {
+            RecoveryCommand::Purge => self.repairs.transfers.wake(),
+            RecoveryCommand::ReportDropped(items, reason) => {
                 if reason.may_lose_data() {
                     self.repairs.drops.add(items, reason.explanation(), now);
                 }

@@ -20,34 +20,34 @@ const EPOCHS_MAX: usize = 1 << 20;
 const LISTED_WRITERS_MAX: usize = 16 * WRITERS_MAX;
 
 /// A node and the generation with which its process started.
-type Process = (u64, u64);
+type EncodedProcess = (u64, u64);
 
 /// A process with its timeline and its quarantine.
-type EncodedPeer = (Process, Option<u64>, Option<u64>);
+type EncodedPeer = (EncodedProcess, Option<u64>, Option<u64>);
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedReport<'a> {
-    processes: Bounded<Process, OWN_PROCESSES_MAX>,
+    processes: Bounded<EncodedProcess, OWN_PROCESSES_MAX>,
     sequence: u64,
-    echo: Option<(Process, u64)>,
+    echo: Option<(EncodedProcess, u64)>,
     timeline: Option<u64>,
     awaited_peers: Option<Bounded<EncodedPeer, LISTED_WRITERS_MAX>>,
     quarantined_at: Option<u64>,
     resyncs: u64,
     ring: Option<u64>,
     flags: [bool; 4],
-    progress: Bounded<(Process, u64, u32), LISTED_WRITERS_MAX>,
+    progress: Bounded<(EncodedProcess, u64, u32), LISTED_WRITERS_MAX>,
     horizon: u64,
     epochs: Bounded<EncodedEpoch<'a>, EPOCHS_MAX>,
 }
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedEpoch<'a> {
-    writer: Process,
+    writer: EncodedProcess,
     number: u32,
     opened_ms: u64,
-    present: Bounded<Process, NODES_MAX>,
-    witness: Option<Process>,
+    present: Bounded<EncodedProcess, NODES_MAX>,
+    witness: Option<EncodedProcess>,
     journaled: &'a [u8],
     unjournaled: &'a [u8],
     is_open: bool,
@@ -182,11 +182,11 @@ fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
     })
 }
 
-fn from_process(process: ProcessId) -> Process {
+fn from_process(process: ProcessId) -> EncodedProcess {
     (process.node.0, process.started)
 }
 
-fn to_process((node, started): Process) -> ProcessId {
+fn to_process((node, started): EncodedProcess) -> ProcessId {
     ProcessId { node: NodeId(node), started }
 }
 

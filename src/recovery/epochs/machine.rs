@@ -236,7 +236,7 @@ impl Epochs {
             self.unshared_keys.extend(&journal.keys);
             #[expect(
                 clippy::stable_sort_primitive,
-                reason = "it merges sorted processes in linear time"
+                reason = "it merges sorted runs in linear time"
             )]
             self.unshared_keys.sort();
         }
