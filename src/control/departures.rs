@@ -5,17 +5,16 @@
 //! have changed for another reason. Merging keeps the later generation, and within one generation the
 //! greater [`Fate`], so all nodes come to agree.
 
-use std::time::Duration;
-use crate::timing::{MEMORY_SPAN};
+use crate::timing::MEMORY_SPAN;
 use ringcached_cluster::NodeInfo;
 use ringcached_report::{Departure, Fate, MemberReport};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
+use std::time::Duration;
 
 /// Maximum records. They are sent in one message.
 const DEPARTURES_MAX: usize = 256;
-
 
 /// The nodes that have gone. Times are those of the cluster's clock.
 #[derive(Debug, Default)]

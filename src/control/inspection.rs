@@ -1,6 +1,6 @@
 //! Asks other nodes for their reports for operators.
 
-use crate::timing::{REACTION_TIME};
+use crate::timing::REACTION_TIME;
 use ringcached_calls::{CallOutcome, Peers};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::NodeAnswer;
@@ -10,7 +10,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use tokio::time::timeout;
-
 
 /// Collects the reports of other nodes.
 #[derive(Clone, Debug)]

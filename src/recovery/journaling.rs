@@ -1,7 +1,7 @@
 //! Holds back the acknowledgement of writes that some node misses, until their keys are in both copies
 //! of the journal of an active epoch.
 
-use crate::command::{RecoveryCommands, RecoveryCommand};
+use crate::command::{RecoveryCommand, RecoveryCommands};
 use crate::epochs::{Epochs, JOURNAL_KEYS_MAX};
 use ringcached_calls::{CallOutcome, Completion};
 use ringcached_protocol::item::Timestamp;
@@ -64,7 +64,12 @@ impl<W> Journaling<W> {
     }
 
     /// Enters the new keys in the open epoch. If its journal is full, another one follows on the same terms.
-    pub(crate) fn enter(&mut self, epochs: &mut Epochs, now: Timestamp, out: &mut RecoveryCommands<W>) {
+    pub(crate) fn enter(
+        &mut self,
+        epochs: &mut Epochs,
+        now: Timestamp,
+        out: &mut RecoveryCommands<W>,
+    ) {
         for prefix in &self.flushes {
             epochs.journal_flush(prefix, now);
         }
@@ -93,7 +98,12 @@ impl<W> Journaling<W> {
     }
 
     /// Lets the writes be acknowledged that are safe now, and fails those that have waited for too long.
-    pub(crate) fn release(&mut self, epochs: &Epochs, now: Timestamp, out: &mut RecoveryCommands<W>) {
+    pub(crate) fn release(
+        &mut self,
+        epochs: &Epochs,
+        now: Timestamp,
+        out: &mut RecoveryCommands<W>,
+    ) {
         self.flushes.clear();
         while let Some(JournalBatch { entered: Some(call), since, waits, .. }) =
             self.batches.front_mut()

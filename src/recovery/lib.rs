@@ -30,5 +30,5 @@ pub use export::{ExportedItem, Exporter};
 pub use journal_queue::{JournalQueue, MissedWrites};
 pub use purge_walk::{PurgeWalk, Purges};
 pub use recorder::{Recovery, RecoveryHandles};
-pub use situation::{Situation, LifeStage, WritesEnded};
+pub use situation::{LifeStage, Situation, WritesEnded};
 pub use trust::Trust;

@@ -1,11 +1,11 @@
 //! Removes the items that other nodes may have overwritten: those of slots that this node has given up,
 //! and those that the epochs name. They are retired at once, and a purge frees their memory.
 
-use crate::command::{RecoveryCommands, RecoveryCommand};
+use crate::command::{RecoveryCommand, RecoveryCommands};
 use crate::epochs::{Cleanup, CleanupCause, Journal, SlotList};
 use crate::owned_slots::OwnedSlots;
 use crate::purge_walk::Purges;
-use crate::situation::{Situation, LifeStage};
+use crate::situation::{LifeStage, Situation};
 use crate::trust::Trust;
 use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::Version;

@@ -2,7 +2,7 @@
 //! carries their reports and cleanups to where they belong.
 
 use crate::client_hold::ClientHold;
-use crate::command::{RecoveryCommands, RecoveryCommand};
+use crate::command::{RecoveryCommand, RecoveryCommands};
 use crate::epochs::{
     EpochId, EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
 };
@@ -12,7 +12,7 @@ use crate::outage::{Census, LogUse, Outage, OwnerFate};
 use crate::presence::Presence;
 use crate::purge_walk::Purges;
 use crate::purging::Purging;
-use crate::situation::{Situation, LifeStage, WritesEnded};
+use crate::situation::{LifeStage, Situation, WritesEnded};
 use crate::trust::Trust;
 use ringcached_cluster::{ClusterView, Member, NodeInfo};
 use ringcached_protocol::item::{Timestamp, Version};
@@ -344,7 +344,12 @@ impl<W> Recovery<W> {
         self.epochs.set_contacts(&contacts.map(facts).collect::<Vec<_>>());
     }
 
-    fn apply_cleanups(&mut self, known: &Situation<'_>, now: Timestamp, out: &mut RecoveryCommands<W>) {
+    fn apply_cleanups(
+        &mut self,
+        known: &Situation<'_>,
+        now: Timestamp,
+        out: &mut RecoveryCommands<W>,
+    ) {
         let trust = &self.handles.trust;
         let cleanups = self.epochs.advance(now);
         trust.set_peers(self.epochs.trust().collect(), self.epochs.is_bridge());
@@ -450,7 +455,12 @@ impl<W> Recovery<W> {
         EpochTerms { present: self.presence.present(), witness, journaled, unjournaled }
     }
 
-    fn replace_epoch(&mut self, terms: Option<EpochTerms>, now: Timestamp, out: &mut RecoveryCommands<W>) {
+    fn replace_epoch(
+        &mut self,
+        terms: Option<EpochTerms>,
+        now: Timestamp,
+        out: &mut RecoveryCommands<W>,
+    ) {
         if self.handles.store.versions().last_version() == Version::ZERO {
             self.epochs.close_unused();
         }

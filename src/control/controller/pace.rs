@@ -33,8 +33,6 @@ impl TickPace {
     }
 }
 
-
-
 /// Decides whether a controller without work is awake.
 #[derive(Debug, Default)]
 pub(super) struct SleepTimer {

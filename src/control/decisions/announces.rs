@@ -1,15 +1,14 @@
 //! The calls by which other nodes announce their state. The caller relies on the answer, so it gets
 //! one only when no work by the earlier state is left here.
 
-use crate::timing::{REACTION_TIME};
 use crate::effects::EffectQueue;
 use crate::state::ControlState;
+use crate::timing::REACTION_TIME;
 use crate::transmit::ControlReply;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Barrier, Router};
 use std::sync::Arc;
-
 
 /// The announces that this node has applied, but not answered yet.
 #[derive(Debug, Default)]

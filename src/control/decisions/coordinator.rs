@@ -1,13 +1,13 @@
 //! Coordinates ring changes. The node that has served longest drives each change: it sends every
 //! phase to all live nodes, and starts the next phase once all of them have finished the last.
 
-use crate::timing::{CHECK_PERIOD, PHASE_ROUND, SETTLING_TIME};
 use super::allocator::Allocator;
 use super::ring_follower::RingFollower;
 use crate::change::Change;
 use crate::effects::{ControlEffect, EffectQueue, PhaseWait};
 use crate::knowledge::Knowledge;
 use crate::state::ControlState;
+use crate::timing::{CHECK_PERIOD, PHASE_ROUND, SETTLING_TIME};
 use crate::transmit::{Answers, ControlCall};
 use ringcached_cluster::{
     CoordinatorInput, Member, NodeInfo, NodeState, OwnerInput, RevisionOrder, RingPhase, RingState,
@@ -19,8 +19,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-
-
 /// How often the pause doubles before a phase is announced again to a node that has data to transfer.
 const PHASE_ANNOUNCE_DOUBLINGS: u32 = 3;
 
@@ -31,8 +29,6 @@ const HAND_OVER_TRIES: u32 = 4;
 /// Number of times that the pause before the next attempt doubles after a late `hand_over`. The
 /// first pause is as long as the first limit.
 const HAND_OVER_DOUBLINGS: u32 = 7;
-
-
 
 /// What this node has sent as the coordinator, and which peers have applied it.
 #[derive(Debug, Default)]

@@ -5,7 +5,6 @@
 //! and checks the copies of the others after they have answered. So if two nodes stop at once, at
 //! least one knows of the other, and does not rely on its copies.
 
-use crate::timing::{RESTART_TIME};
 use super::coordinator::Coordinator;
 use super::ring_follower::RingFollower;
 use crate::change::Change;
@@ -14,6 +13,7 @@ use crate::draining::{DrainHandle, DrainOutcome, HandOverScope};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::state::ControlState;
+use crate::timing::RESTART_TIME;
 use ringcached_cluster::{Liveness, Membership, NodeInfo, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::SharedView;
@@ -21,8 +21,6 @@ use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
 use std::sync::Arc;
-
-
 
 /// Decides when a node that was asked to stop or to drain may end.
 pub(crate) struct Leaver {

@@ -3,15 +3,14 @@
 //! A closed connection and a refused port may also come from a proxy or a firewall. So the node is
 //! probed once more over QUIC, and only a node that does not answer counts as down.
 
-use crate::timing::{BRIEF_PAUSE};
 use crate::change::Change;
 use crate::effects::EffectQueue;
+use crate::timing::BRIEF_PAUSE;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_cluster::Members;
 use ringcached_protocol::item::Timestamp;
 use ringcached_wire::NodeGeneration;
-
 
 /// The probes of processes that may have ended.
 #[derive(Debug, Default)]

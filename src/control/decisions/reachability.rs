@@ -10,21 +10,18 @@
 //! exactly half, it steps down if the least ID is on the other side. So of two groups that cannot
 //! call each other, at most one continues to serve.
 
-use crate::timing::{CHECK_PERIOD, LOG_PERIOD, SETTLING_TIME};
 use super::withdrawal::Withdrawal;
 use crate::change::Change;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
+use crate::timing::{CHECK_PERIOD, LOG_PERIOD, SETTLING_TIME};
 use ringcached_calls::Peers;
 use ringcached_cluster::Quorum;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-
-
 
 /// Live nodes without a link, and since when.
 #[derive(Debug)]

@@ -1,12 +1,12 @@
 //! Follows the rings that the coordinator sends: decides when this node may switch to a ring, and
 //! when it has finished the work of a phase.
 
-use crate::timing::{BRIEF_PAUSE, PHASE_ROUND};
 use crate::change::{Change, NextPhase};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
 use crate::state::ControlState;
+use crate::timing::{BRIEF_PAUSE, PHASE_ROUND};
 use crate::transmit::ControlReply;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
@@ -23,8 +23,6 @@ use std::fmt;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-
-
 
 /// The ring that this node will apply next, and its work for the one that it applies.
 pub(crate) struct RingFollower {

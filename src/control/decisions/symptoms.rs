@@ -5,6 +5,7 @@
 //! for a hung thread or for blocked links.
 
 use crate::effects::EffectQueue;
+use crate::timing::{CHECK_PERIOD, REPEAT_PERIOD, SILENCE_MIN};
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_cluster::{Impairment, StarvationMeter};
@@ -16,18 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The shortest time between two checks.
-const CHECK_MS: u64 = 100;
-
-/// A worker hangs if it has missed its heartbeats for this long, and still does some checks later.
-const WORKER_SILENCE: Duration = Duration::from_secs(2);
+/// A worker hangs if it has been silent, and still is after this many checks.
 const WORKER_CHECKS: u32 = 5;
-
-/// How often each neighbour is probed.
-const PROBE_PERIOD: Duration = Duration::from_secs(1);
-
-/// The shortest wait for the answer to a probe, which leaves time for many retransmissions.
-const PROBE_WAIT_MIN: Duration = Duration::from_secs(2);
 
 /// With its headers, a probe fills the 1,200 bytes that QUIC needs every path to carry.
 const PROBE_PADDING: [u8; 1150] = [0; 1150];
@@ -65,7 +56,7 @@ impl Symptoms {
         threads: Threads,
         detection_time: Duration,
     ) -> Self {
-        let probe_wait = (detection_time / 2).max(PROBE_WAIT_MIN);
+        let probe_wait = (detection_time / 2).max(SILENCE_MIN);
         Self {
             heartbeats: Arc::clone(heartbeats),
             threads,
@@ -73,7 +64,7 @@ impl Symptoms {
             next_check_at: Timestamp::default(),
             silent_checks: 0,
             probes: BTreeMap::new(),
-            probe_checks_max: probe_wait.as_millis() as u64 / CHECK_MS,
+            probe_checks_max: probe_wait.div_duration_f64(CHECK_PERIOD) as u64,
         }
     }
 
@@ -83,7 +74,7 @@ impl Symptoms {
         self.starvation.tick(now);
         let is_due = now >= self.next_check_at;
         if is_due {
-            self.next_check_at = now.after_ms(CHECK_MS);
+            self.next_check_at = now + CHECK_PERIOD;
         }
         is_due
     }
@@ -93,7 +84,7 @@ impl Symptoms {
         let silence = |threads| self.heartbeats.longest_silence(threads, now);
         let transfer = self.threads.transfer();
         // The transfer thread has a low priority, and only nodes that catch up wait for it.
-        let is_silent = silence(0..self.threads.control()) >= WORKER_SILENCE
+        let is_silent = silence(0..self.threads.control()) >= SILENCE_MIN
             || silence(transfer..transfer + 1) >= HUNG_AFTER;
         self.silent_checks = if is_silent { self.silent_checks.saturating_add(1) } else { 0 };
         if self.silent_checks >= WORKER_CHECKS {
@@ -153,7 +144,7 @@ impl NeighbourProbe {
         }
         if self.call.is_none() && now >= self.next_at && peers.is_linked(node) {
             self.call = Some(out.call(vec![node], ControlCall::PathProbe(&PROBE_PADDING), now));
-            self.next_at = now + PROBE_PERIOD;
+            self.next_at = now + REPEAT_PERIOD;
             self.unanswered_checks.get_or_insert(0);
         }
     }
@@ -204,8 +195,8 @@ mod tests {
         /// Lets the control thread run for this long, and returns what it found last.
         fn run(&mut self, ms: u64) -> Option<Impairment> {
             let mut found = None;
-            for _ in 0..ms / CHECK_MS {
-                self.clock_ms.fetch_add(CHECK_MS, Ordering::Relaxed);
+            for _ in 0..ms / CHECK_PERIOD.as_millis() as u64 {
+                self.clock_ms.fetch_add(CHECK_PERIOD.as_millis() as u64, Ordering::Relaxed);
                 found = self.symptoms.check_threads(self.parts.clock.now());
             }
             found

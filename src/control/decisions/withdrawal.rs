@@ -9,6 +9,7 @@ use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
+use crate::timing::REACTION_TIME;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState, Quorum,
@@ -18,9 +19,6 @@ use ringcached_replication::SharedView;
 use ringcached_ring::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The shortest time between the news that a node is impaired and its withdrawal.
-const NOTICE_MIN: Duration = Duration::from_secs(1);
 
 /// What a node observes about itself, and what it concludes.
 pub(crate) struct Withdrawal {
@@ -41,7 +39,7 @@ impl Withdrawal {
         symptoms: Symptoms,
         detection_time: Duration,
     ) -> Self {
-        let judge = FitnessJudge::new((detection_time / 3).max(NOTICE_MIN));
+        let judge = FitnessJudge::new((detection_time / 3).max(REACTION_TIME));
         Self {
             view: view.clone(),
             drain: drain.clone(),

@@ -17,8 +17,8 @@
 //! A lease may also cover [reads](super::read_leases). This module asks for that, and keeps the
 //! holder's side of the bargain.
 
-use crate::timing::{BRIEF_PAUSE, CHECK_PERIOD, TERM_MAX};
 use crate::effects::EffectQueue;
+use crate::timing::{BRIEF_PAUSE, CHECK_PERIOD, TERM_MAX};
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::CallOutcome;
 use ringcached_cluster::ReadFrom;
@@ -39,9 +39,6 @@ const PEERS_AT_FULL_RATE: usize = 9;
 /// Renewals slow down by at most this factor. A failover may have to outwait a whole lease, which then
 /// lasts a term and a quarter, and that has to fit into the deadline of a request.
 const SLOWDOWN_MAX: usize = 3;
-
-
-
 
 /// Grants leases to other nodes, and requests leases from them. Belongs to the control thread.
 pub(crate) struct PrimaryLeases {

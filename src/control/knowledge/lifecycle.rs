@@ -3,16 +3,14 @@
 //! [`Lifecycle::next`] contains every transition. It is pure: the controller feeds it with inputs,
 //! and carries out the effects.
 
-use std::time::Duration;
-use crate::timing::{PATIENCE, SILENCE_MIN};
 use crate::draining::HandOverScope;
+use crate::timing::{PATIENCE, SILENCE_MIN};
 use ringcached_cluster::{InfoVersion, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::LifeStage;
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
-
-
+use std::time::Duration;
 
 /// The state of a node, with the data that only this state needs.
 #[derive(Debug, PartialEq, Eq)]
@@ -214,7 +212,9 @@ impl Lifecycle {
     pub(crate) fn stage(&self) -> LifeStage {
         match self {
             Self::Joining(_) | Self::Announcing(..) => LifeStage::Joining,
-            Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving => LifeStage::Executing,
+            Self::Synced(_) | Self::Serving | Self::Stopping | Self::Leaving => {
+                LifeStage::Executing
+            }
             Self::SteppingDown => LifeStage::SteppingDown,
             Self::ShuttingDown | Self::Ended => LifeStage::ShuttingDown,
         }

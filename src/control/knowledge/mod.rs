@@ -7,9 +7,9 @@
 pub(crate) mod lifecycle;
 pub(crate) mod own_state;
 
-use crate::timing::{PATIENCE};
 use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
+use crate::timing::PATIENCE;
 use lifecycle::{Join, Lifecycle, SyncedBy};
 use own_state::OwnState;
 use ringcached_calls::Peers;
@@ -25,7 +25,6 @@ use ringcached_wire::NodeGeneration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-
 
 /// The facts from which the view is built, and on which all decisions rest.
 pub(crate) struct Knowledge {

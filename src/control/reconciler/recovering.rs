@@ -48,7 +48,10 @@ impl Reconciler {
     pub(super) fn recover(
         &mut self,
         out: &mut EffectQueue,
-        step: impl FnOnce(&mut Recovery<JournalWait>, &Situation<'_>) -> Vec<RecoveryCommand<JournalWait>>,
+        step: impl FnOnce(
+            &mut Recovery<JournalWait>,
+            &Situation<'_>,
+        ) -> Vec<RecoveryCommand<JournalWait>>,
     ) {
         let situation = self.known.situation(self.authority.lacks_write_quorum());
         for command in step(&mut self.recovery, &situation) {
@@ -67,7 +70,9 @@ impl Reconciler {
                 let call = ControlCall::WitnessJournal { epoch, witness, hashes };
                 out.send(Transmit::call_for(witness.node, call, now, answer));
             }
-            RecoveryCommand::Acknowledge(writes) => writes.into_iter().for_each(JournalWait::finish),
+            RecoveryCommand::Acknowledge(writes) => {
+                writes.into_iter().for_each(JournalWait::finish)
+            }
             RecoveryCommand::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
             RecoveryCommand::Resync(node) => self.syncs.resync(node),
             RecoveryCommand::InvalidateCaches => self.view.invalidate_caches(),

@@ -5,7 +5,7 @@
 //! much more often than gossip searches for lost nodes. Any other node that has the address by now
 //! ignores them.
 
-use crate::timing::{MEMORY_SPAN};
+use crate::timing::MEMORY_SPAN;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::Identity;
@@ -16,11 +16,9 @@ use std::time::Duration;
 /// once. Each costs an occasional packet.
 const REDISCOVERY_NODES_MAX: usize = 64;
 
-
 /// About how many live nodes contact a lost one in each period. With more nodes, each contacts it
 /// less often.
 const CALLERS: u64 = 8;
-
 
 /// The nodes that went down, and when to contact them.
 #[derive(Debug)]

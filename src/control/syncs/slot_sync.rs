@@ -3,9 +3,9 @@
 //! A sync begins when a node joins or returns, when it becomes an owner, when a copy did not reach
 //! it, and from time to time without any of these reasons.
 
-use crate::timing::{ANTI_ENTROPY_PERIOD, SETTLING_TIME};
 use super::digests::{ComparisonState, DigestComparison};
 use crate::effects::EffectQueue;
+use crate::timing::{ANTI_ENTROPY_PERIOD, SETTLING_TIME};
 use crate::transmit::ControlNotice;
 use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::{InfoVersion, Members};
@@ -21,11 +21,9 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-
 /// The pause between two periodic checks is at least this many times as long as the last check took. Full owners evict different
 /// items, so nearly all their slots differ, and a check lists everything.
 const CHECK_PAUSE_FACTOR: u32 = 50;
-
 
 /// Starts the slot syncs of this node. Belongs to the control thread.
 pub(crate) struct SlotSync {
@@ -222,7 +220,9 @@ impl SlotSync {
             PeriodicCheck::Listing { since } => {
                 let pause = match transfers.check_state() {
                     CheckState::Running => return,
-                    CheckState::Done => ANTI_ENTROPY_PERIOD.max(now.since(*since) * CHECK_PAUSE_FACTOR),
+                    CheckState::Done => {
+                        ANTI_ENTROPY_PERIOD.max(now.since(*since) * CHECK_PAUSE_FACTOR)
+                    }
                     CheckState::Interrupted => SETTLING_TIME,
                 };
                 self.check = PeriodicCheck::DueAt(now + pause);

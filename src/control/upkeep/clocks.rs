@@ -1,7 +1,7 @@
 //! Clocks: tells the other nodes the time, and warns if this machine's clock is wrong.
 
-use crate::timing::{CLOCK_PERIOD};
 use crate::effects::{ControlEffect, EffectQueue};
+use crate::timing::CLOCK_PERIOD;
 use crate::transmit::ControlNotice;
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
@@ -10,7 +10,6 @@ use ringcached_report::CLOCK_OFF_MS;
 use ringcached_ring::NodeId;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
 
 /// The number of checks in a row after which a wrong clock is logged. A single message may just
 /// have been late.

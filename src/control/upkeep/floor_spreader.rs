@@ -4,8 +4,8 @@
 //! all that it learns, so a flush that has reached one of them outlasts lost messages, a partition
 //! and the death of the node that began it.
 
-use crate::timing::{REPEAT_PERIOD};
 use crate::effects::EffectQueue;
+use crate::timing::REPEAT_PERIOD;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
@@ -15,7 +15,6 @@ use ringcached_store::Store;
 use ringcached_telemetry::Clock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
 
 /// Knows which floors each live node has.
 #[derive(Debug)]

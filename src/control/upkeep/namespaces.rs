@@ -1,11 +1,11 @@
 //! Gets the namespaces that the ring names, and keeps the store and the replicas in line
 //! with the copies that they ask for.
 
-use crate::timing::{REPEAT_PERIOD};
 use crate::change::Change;
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::Lifecycle;
+use crate::timing::REPEAT_PERIOD;
 use crate::transmit::ControlNotice;
 use ringcached_cluster::Primaries;
 use ringcached_namespace::NamespaceTable;
@@ -14,7 +14,6 @@ use ringcached_replication::{Namespaces, SharedView};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use std::sync::Arc;
-
 
 /// What this node has last done about its namespaces.
 #[derive(Debug)]

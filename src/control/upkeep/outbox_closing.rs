@@ -1,8 +1,8 @@
 //! The last step of a shutdown: the node hands its undelivered invalidations over to the others, and
 //! tells them all what has become of its outbox.
 
-use crate::timing::{PATIENCE};
 use crate::effects::EffectQueue;
+use crate::timing::PATIENCE;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
@@ -13,7 +13,6 @@ use ringcached_telemetry::Clock;
 use ringcached_wire::{OutboxReport, OutboxState};
 use std::collections::VecDeque;
 use std::sync::Arc;
-
 
 /// An outbox that is being closed.
 pub(crate) struct OutboxClosing {

@@ -1,15 +1,14 @@
 //! Passes the keys that a stopping node has yet to remove on to other nodes. Those that nobody takes
 //! stay on its list, for the warm file.
 
-use crate::timing::{PATIENCE};
 use crate::effects::EffectQueue;
+use crate::timing::PATIENCE;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{PendingRemovals, Removal};
 use ringcached_ring::NodeId;
 use ringcached_wire::HANDED_REMOVALS_MAX;
 use std::collections::VecDeque;
-
 
 /// A hand-over that is under way.
 pub(crate) struct RemovalHandOver {

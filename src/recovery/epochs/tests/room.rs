@@ -1,4 +1,4 @@
-//! How many writes an outage may have before the log processes out of room.
+//! How many writes an outage may have before the log runs out of room.
 
 use super::model::PATIENCE;
 use crate::epochs::{Cleanup, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList};
