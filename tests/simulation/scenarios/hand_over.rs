@@ -2,7 +2,7 @@
 //! node dies, stalls or is heard of late.
 
 use crate::harness::client::Client;
-use crate::harness::run::{Plan, ask, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
@@ -171,4 +171,40 @@ fn a_stalled_node_does_not_prolong_a_hand_over() {
             phases.check(seed, &format!("node-{stalled} stalls"));
         }
     }
+}
+
+/// The node never hears of the commit, so it goes on serving slots that the others have taken from it.
+#[test]
+fn a_node_that_is_cut_off_as_a_change_commits_passes_on_its_later_writes() {
+    const KEYS: usize = 200;
+    let mut world = three_nodes(0);
+    let sets: String = (0..KEYS).map(|key| format!("ms {key} 3\r\nold\r\n")).collect();
+    ask(&mut world, &mut Client::new(0), &sets);
+    let leader = coordinator(&world);
+    let victim = (leader + 1) % 3;
+    world.add_node();
+    wait_until(&mut world, "the commit", |world| {
+        world.nodes[leader].phase == Some(RingPhase::Commit)
+    });
+    world.partition(|node| node == victim);
+    assert_eq!(world.nodes[victim].phase, Some(RingPhase::HandOver));
+    advance(&mut world, 8000);
+
+    let mut client = Client::new(victim);
+    let has_value = |world: &mut World, client: &mut Client, key: usize, value: &str| {
+        ask(world, client, &format!("mg {key} v\r\n")).contains(value)
+    };
+    let owned: Vec<_> =
+        (0..KEYS).filter(|&key| has_value(&mut world, &mut client, key, "old")).collect();
+    assert!(owned.len() > KEYS / 2);
+    for key in &owned {
+        assert_eq!(ask(&mut world, &mut client, &format!("ms {key} 3\r\nnew\r\n")), "HD\r\n");
+    }
+
+    world.heal();
+    advance(&mut world, 5000);
+    wait_until_settled(&mut world, 0, "after the heal");
+    let mut client = Client::new(leader);
+    let lost = owned.iter().filter(|&&key| !has_value(&mut world, &mut client, key, "new"));
+    assert_eq!(lost.count(), 0);
 }
