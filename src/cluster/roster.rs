@@ -168,12 +168,6 @@ impl Roster {
         self.capabilities.contains(&Capability::Executes)
     }
 
-    /// Whether any node keeps copies, but does not execute yet.
-    #[must_use]
-    pub fn is_any_catching_up(&self) -> bool {
-        (0..self.nodes.len() as u16).any(|index| self.keeps_copies(index) && !self.executes(index))
-    }
-
     /// Whether a node on the ring that is read is down.
     pub(super) fn has_dead(&self) -> bool {
         self.on_read_ring().any(|node| self.is_down(node))

@@ -454,13 +454,6 @@ impl ClusterView {
         successors
     }
 
-    /// Whether an owner of a slot executes for it.
-    #[must_use]
-    pub fn has_executing_owner(&self, slot: u32) -> bool {
-        let mut owners = self.read.slot_owners(slot).into_iter().flat_map(Owners::iter);
-        owners.any(|owner| self.roster.executes(owner))
-    }
-
     /// The live nodes that own a slot after the ring change.
     #[must_use]
     pub fn live_future_owners(&self, slot: u32) -> Vec<NodeId> {

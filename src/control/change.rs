@@ -28,6 +28,8 @@ pub(crate) enum Change {
     Transfer(Vec<(NodeId, Vec<u32>)>),
     /// Ask all other nodes to sync this one again.
     AskForResyncs,
+    /// Show operators these nodes as dead, because the cluster begins again without them.
+    LeftBehind(Vec<NodeId>),
     /// Show operators why this node does not serve yet.
     JoinWait(Option<JoinWait>),
     /// Show operators the nodes that a ring change has waited for too long.

@@ -35,6 +35,12 @@ impl Departures {
         self.insert(departure_of(info, fate, now_ms));
     }
 
+    /// Records that the cluster has begun again without a node. The others cannot have seen that go down.
+    pub(crate) fn record_left_behind(&mut self, info: &NodeInfo, now_ms: u64) {
+        self.insert(departure_of(info, Fate::Died, now_ms));
+        self.has_news = true;
+    }
+
     /// Records that a node is up that was not a member a moment ago.
     pub(crate) fn record_found(&mut self, node: NodeId) {
         if self.records.remove(&node).is_none() && self.dead().next().is_some() {

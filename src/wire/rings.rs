@@ -258,8 +258,8 @@ mod tests {
         };
         let truncated = (0..bytes.len()).map(|length| bytes[..length].to_vec());
         let longer = [&bytes[..], &[0]].concat();
-        // The format, the number of participants, the length of a ring, and its only owner.
-        let damaged = [0..1, 45..49, 73..81, 114..115].map(overwritten);
+        // The format, the number of participants and of stragglers, the length of a ring, and its only owner.
+        let damaged = [0..1, 45..49, 49..53, 77..85, 118..119].map(overwritten);
         let contradictory = [
             RingState { old_settings: ClusterSettings::with_copies(3), ..sample() },
             RingState { new_settings: ClusterSettings::with_copies(200), ..sample() },

@@ -13,7 +13,7 @@ use ringcached_cluster::{Bootstrap, NodeState, Quorum, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::LifeStage;
 use ringcached_replication::Authority;
-use ringcached_ring::{NodeId, RingError};
+use ringcached_ring::{NodeId, Ring, RingError};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Joiner {
         let goal = match verdict {
             Ok(Clearance::Enter(goal)) => Some(goal),
             Ok(Clearance::Bootstrap) => {
-                bootstrap_if_first(peers, follower, known)?;
+                changes.extend(bootstrap_if_first(peers, follower, known)?);
                 None
             }
             Err(_) => None,
@@ -177,15 +177,18 @@ fn bootstrap_if_first(
     others: &[NodeId],
     follower: &mut RingFollower,
     known: &Knowledge,
-) -> Result<(), RingError> {
+) -> Result<Option<Change>, RingError> {
     let infos = others.iter().map(|&node| known.members().current_info(node));
-    let Some(others) = infos.collect::<Option<Vec<_>>>() else { return Ok(()) };
-    let bootstrap = Bootstrap { me: known.info(), others: &others, saved: follower.former_ring() };
-    if bootstrap.is_first() {
-        let rings = bootstrap.rings(known.layout())?;
-        follower.follow(rings);
+    let Some(others) = infos.collect::<Option<Vec<_>>>() else { return Ok(None) };
+    let saved = follower.former_ring();
+    let bootstrap = Bootstrap { me: known.info(), others: &others, saved };
+    if !bootstrap.is_first() {
+        return Ok(None);
     }
-    Ok(())
+    let owners = saved.into_iter().flat_map(Ring::nodes).map(|node| node.id);
+    let missing = owners.filter(|&node| !known.is_up(node)).collect();
+    follower.follow(bootstrap.rings(known.layout())?);
+    Ok(Some(Change::LeftBehind(missing)))
 }
 
 /// The peer addresses of all live nodes, this one included.

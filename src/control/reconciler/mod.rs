@@ -183,6 +183,7 @@ impl Reconciler {
             Change::Phase(phase) => self.apply_phase(*phase, out)?,
             Change::Transfer(transfers) => self.syncs.transfer(transfers),
             Change::AskForResyncs => self.recovery.ask_for_resyncs(|_| true),
+            Change::LeftBehind(nodes) => self.status.record_left_behind(&nodes, &self.known),
             Change::JoinWait(wait) => self.status.set_join_wait(wait, &self.known),
             Change::Overdue(nodes) => self.status.set_overdue_nodes(nodes, &self.known),
         }

@@ -149,6 +149,13 @@ impl StatusBoard {
             .set_awaited(nodes.iter().map(|&node| (node, known.last_info(node))));
     }
 
+    /// Has operators miss the nodes that have not returned from a stop of the whole cluster.
+    pub(crate) fn record_left_behind(&self, nodes: &[NodeId], known: &Knowledge) {
+        for info in nodes.iter().filter_map(|&node| known.last_info(node)) {
+            self.departures.locked().record_left_behind(info, self.cluster_clock.unix_ms());
+        }
+    }
+
     /// Keeps track of which nodes operators should miss.
     pub(crate) fn record_departure(&self, change: &MemberChange, known: &Knowledge) {
         let node = change.node;

@@ -64,6 +64,24 @@ fn items_that_were_hidden_for_a_node_that_has_not_returned_are_served() {
 }
 
 #[test]
+fn a_node_that_has_not_returned_is_missed_even_if_it_was_the_first_to_stop() {
+    let mut world = cluster(2);
+    world.stop_warm(4);
+    advance(&mut world, 1000);
+    (0..4).for_each(|node| world.stop_warm(node));
+    wait_until(&mut world, "the stop", |world| (0..5).all(|node| !world.is_up(node)));
+    (0..4).for_each(|node| world.start_warm(node));
+    advance(&mut world, 10_000);
+    let dead = |world: &World| -> Vec<String> {
+        let departures = world.nodes[1].up.as_ref().unwrap().node.control.departures.locked();
+        departures.dead().map(|node| node.name.clone()).collect()
+    };
+    assert_eq!((hits(&mut world, 1), dead(&world)), (KEYS, vec!["node-4".into()]));
+    dismiss(&mut world, &[4]);
+    assert!(dead(&world).is_empty());
+}
+
+#[test]
 #[ignore = "full suite"]
 fn a_minority_begins_the_cluster_again_once_its_other_seeds_are_dismissed() {
     let mut world = cluster(4);

@@ -54,7 +54,14 @@ fn check_return(
 }
 
 fn check_warm_restart(world: &mut World, node: usize) {
-    check_return(world, &[node], |world| world.stop_warm(node), |world| world.start_warm(node));
+    let stop = |world: &mut World| {
+        world.stop_warm(node);
+        wait_until(world, "the stop", |world| !world.is_up(node));
+        // Its slots stay for as long as nothing is written.
+        let sets: String = (0..200).map(|key| format!("ms {key} 0\r\n\r\n")).collect();
+        ask(world, &mut Client::new((node + 1) % NODES), &sets);
+    };
+    check_return(world, &[node], stop, |world| world.start_warm(node));
 }
 
 fn check_partition(world: &mut World, minority: &[usize]) {

@@ -4,6 +4,7 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up;
+use ringcached_control::HandOverScope;
 
 const KEYS: usize = 200;
 
@@ -111,14 +112,16 @@ fn stopping_two_nodes_at_once_loses_nothing() {
 
 #[test]
 #[ignore = "full suite"]
-fn a_node_with_a_warm_file_hands_over_only_to_a_majority() {
-    for (side, keeps_slots) in [(2, true), (3, false)] {
+fn a_node_with_a_warm_file_hands_over_only_if_told_to_and_only_to_a_majority() {
+    use HandOverScope::{Drain, Stop};
+    for (on_sigterm, side, keeps_slots) in [(Stop, 3, true), (Drain, 2, true), (Drain, 3, false)] {
         let mut world = filled_cluster(1, &Plan { nodes: 5, ..Plan::DEFAULT });
         world.partition(|node| node >= side);
         advance(&mut world, 8000);
         world.stop_warm(1);
+        world.nodes[1].up.as_ref().unwrap().controller.draining().begin_shutdown(on_sigterm);
         wait_for_exit(&mut world, &[1]);
-        assert_eq!(owns(&world, 1), keeps_slots, "on a side of {side}");
+        assert_eq!(owns(&world, 1), keeps_slots, "{on_sigterm:?} on a side of {side}");
     }
 }
 

@@ -86,6 +86,8 @@ fn requests_fail_fast_when_all_owners_are_down() {
     }
     assert_eq!(read, Some(BatchResult::Answer(OWNERS_DOWN.to_owned())));
     assert!(matches!(written, Some(BatchResult::Answer(text)) if text.starts_with("SERVER_ERROR")));
+    // The node may be the one that is cut off, so it holds a client that it has only just heard.
+    ask(&mut world, &mut Client::new(0), "mn\r\n");
     let before = requests_without_owner(&world);
     let cases = [
         (format!("get {key}\r\n"), OWNERS_DOWN),

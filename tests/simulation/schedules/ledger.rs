@@ -124,7 +124,10 @@ impl Ledger {
         self.debts.insert(number, Debt { node, since_ms: world.now_ms(), rival: Rival::None });
         if world.accepts_clients(node) && owes_removal(world, node, key) {
             let read = Client::new(node).begin(world, &format!("mg {key} v\r\n"));
-            assert_eq!(read, Some(BatchResult::Answer("EN\r\n".into())), "{key} is not hidden");
+            let is_held =
+                read.is_none() && world.nodes[node].up.as_ref().unwrap().parts.hold.is_on();
+            let is_miss = read == Some(BatchResult::Answer("EN\r\n".into()));
+            assert!(is_miss || is_held, "{key} is not hidden: {read:?}");
         }
     }
 
