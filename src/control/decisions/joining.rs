@@ -9,7 +9,7 @@ use crate::config::ControllerConfig;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
 use crate::state::ControlState;
-use ringcached_cluster::{Bootstrap, NodeState, Quorum, Seeds, SeedsMet};
+use ringcached_cluster::{Bootstrap, NodeInfo, NodeState, Quorum, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::LifeStage;
 use ringcached_replication::Authority;
@@ -115,7 +115,7 @@ impl Joiner {
         let membership = known.membership();
         let compatible = membership.live_others().len() + 1;
         let others = membership.live_incompatible().count();
-        let all = (compatible + others).max(self.seeds(known).count(known.info().peer));
+        let all = (compatible + others).max(self.seeds.count(known.info().peer));
         others > 0 && !Quorum::of(compatible, all).is_more_than_half()
             || membership.live_incompatible().any(|node| membership.can_execute(node))
     }
@@ -140,35 +140,25 @@ impl Joiner {
     }
 
     pub(crate) fn unmet_seeds(&self, known: &Knowledge) -> Vec<SocketAddr> {
-        self.seeds(known).addresses.difference(&peer_addresses(known)).copied().collect()
+        self.seeds.addresses.difference(&peer_addresses(known)).copied().collect()
     }
 
-    /// The members from before this node restarted that are among the seeds which it waits for.
+    /// The members from before this node restarted, as long as it lacks too many seeds.
     pub(crate) fn awaited_seeds(&self, known: &Knowledge, now: Timestamp) -> Vec<NodeId> {
         if !self.awaits_seeds(known, now) || self.seeds_met(known) != SeedsMet::Few {
             return Vec::new();
         }
-        let unmet = self.unmet_seeds(known);
-        known
-            .missing_members()
-            .filter(|info| unmet.contains(&info.peer))
-            .map(|info| info.node)
-            .collect()
-    }
-
-    /// The seeds, except for those that have been dismissed.
-    fn seeds(&self, known: &Knowledge) -> Seeds {
-        let mut seeds = self.seeds.clone();
-        for info in known.membership().dismissed().iter().filter_map(|&node| known.last_info(node))
-        {
-            seeds.addresses.remove(&info.peer);
-        }
-        seeds
+        known.missing_members().map(|info| info.node).collect()
     }
 
     fn seeds_met(&self, known: &Knowledge) -> SeedsMet {
+        // Which seed was which member cannot be told, because its name may no longer resolve.
+        let is_dismissed = |info: &NodeInfo| known.membership().dismissed().contains(&info.node);
+        if known.missing_members().next().is_some() && known.missing_members().all(is_dismissed) {
+            return SeedsMet::All;
+        }
         let met = peer_addresses(known);
-        self.seeds(known).met(known.info().peer, |seed| met.contains(&seed))
+        self.seeds.met(known.info().peer, |seed| met.contains(&seed))
     }
 }
 

@@ -410,9 +410,12 @@ impl Knowledge {
         let reported = reporters.flat_map(|(_, by)| &by.live).copied().filter(is_unmet);
         let unknown =
             self.members().iter().filter(is_unknown).map(|(node, _)| node).chain(reported);
-        // A node outside the ring has no data.
-        let matters =
-            |&node: &NodeId| node != self.me() && self.rings().is_none_or(|rings| rings.has(node));
+        // A node outside the ring has no data, and one that was dismissed is not going to answer.
+        let matters = |&node: &NodeId| {
+            node != self.me()
+                && self.rings().is_none_or(|rings| rings.has(node))
+                && !membership.dismissed().contains(&node)
+        };
         unknown.filter(matters).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

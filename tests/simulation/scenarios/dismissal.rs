@@ -3,6 +3,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
+use ringcached_cluster::NodeState;
 use ringcached_report::MemberReport;
 use ringcached_sync::Locked;
 
@@ -100,4 +101,21 @@ fn the_keys_of_dismissed_nodes_get_new_owners_at_once() {
     dismiss(&mut world, &[2, 3, 4]);
     let ring = world.nodes[1].up.as_ref().unwrap().controller.save_ring().unwrap();
     assert_eq!((ring.nodes().len(), hits(&mut world, 1)), (2, KEYS));
+}
+
+/// The others have told the new node that the stalled one is live.
+#[test]
+fn a_join_does_not_wait_for_a_node_that_is_dismissed_meanwhile() {
+    let mut world = cluster(2);
+    world.stall(4, 600_000);
+    world.add_node();
+    let is_down = |world: &World| {
+        let members = world.nodes[0].up.as_ref().unwrap().controller.members();
+        members.find(id(4)).is_some_and(|member| !member.is_live())
+    };
+    wait_until(&mut world, "the failure", is_down);
+    dismiss(&mut world, &[4]);
+    wait_until(&mut world, "the join", |world| {
+        world.nodes[5].up.as_ref().unwrap().controller.info().state == NodeState::Serving
+    });
 }
