@@ -18,23 +18,30 @@ use std::time::Duration;
 pub struct ClientHold {
     /// How long a client waits after its first request, or [`OFF`].
     wait_ms: AtomicU64,
-    /// When each client's first request has arrived since the peers fell silent. Local ones have no address.
-    first_heard: DashMap<Option<IpAddr>, Timestamp>,
+    /// The clients that have been heard since the peers fell silent. Local ones have no address.
+    clients: DashMap<Option<IpAddr>, Heard>,
     waiting: Mutex<Vec<Waker>>,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Heard {
+    /// It has been in touch from the first time to the second.
+    Between(Timestamp, Timestamp),
+    /// It has been answered without the peers, so it is on this side.
+    OnThisSide,
+}
+
 const OFF: u64 = u64::MAX;
+
+/// A client that is silent for this long has to start waiting again. One that waits asks at every tick.
+const PAUSE_MS_MAX: u64 = 1000;
 
 /// Further clients don't wait. A node that hears so many is hardly the one that is cut off.
 const CLIENTS_MAX: usize = 1 << 14;
 
 impl Default for ClientHold {
     fn default() -> Self {
-        Self {
-            wait_ms: AtomicU64::new(OFF),
-            first_heard: DashMap::new(),
-            waiting: Mutex::default(),
-        }
+        Self { wait_ms: AtomicU64::new(OFF), clients: DashMap::new(), waiting: Mutex::default() }
     }
 }
 
@@ -49,12 +56,20 @@ impl ClientHold {
     #[cold]
     pub fn holds(&self, client: Option<IpAddr>, deadline_ms: u64, now: Timestamp) -> bool {
         let wait_ms = self.wait_ms.load(Ordering::Acquire);
-        let known = self.first_heard.get(&client).map(|first| *first);
-        if wait_ms == OFF || known.is_none() && self.first_heard.len() >= CLIENTS_MAX {
-            return false;
-        }
-        let first = known.unwrap_or_else(|| *self.first_heard.entry(client).or_insert(now));
-        now < first.after_ms(wait_ms.min(deadline_ms))
+        let known = self.clients.get(&client).map(|heard| *heard);
+        let first = match known {
+            _ if wait_ms == OFF => return false,
+            Some(Heard::OnThisSide) => return false,
+            None if self.clients.len() >= CLIENTS_MAX => return false,
+            // A longer pause may mean that it has lost this node too, a little later than the peers.
+            Some(Heard::Between(first, last)) if now < last.after_ms(PAUSE_MS_MAX) => first,
+            Some(Heard::Between(..)) | None => now,
+        };
+        let is_held = now < first.after_ms(wait_ms.min(deadline_ms));
+        let is_on_this_side = wait_ms > 0 && !is_held;
+        let heard = if is_on_this_side { Heard::OnThisSide } else { Heard::Between(first, now) };
+        self.clients.insert(client, heard);
+        is_held
     }
 
     /// Wakes a task at the controller's next tick, so that it asks again.
@@ -65,12 +80,17 @@ impl ClientHold {
     /// Sets how long a client waits after its first request, or lets all pass and forgets them.
     pub(crate) fn set_wait(&self, wait: Option<Duration>) {
         if self.is_on() != wait.is_some() {
-            self.first_heard.clear();
-            self.first_heard.shrink_to_fit();
+            self.forget_clients();
         }
         self.wait_ms.store(wait.map_or(OFF, |wait| wait.as_millis() as u64), Ordering::Release);
         let waiting = std::mem::take(&mut *self.waiting.locked());
         waiting.into_iter().for_each(Waker::wake);
+    }
+
+    /// Lets each client wait once more.
+    pub(crate) fn forget_clients(&self) {
+        self.clients.clear();
+        self.clients.shrink_to_fit();
     }
 }
 
@@ -85,15 +105,17 @@ mod tests {
     }
 
     #[test]
-    fn a_client_waits_once_in_each_outage_unless_it_was_heard_as_that_began() {
+    fn a_client_waits_once_in_each_outage_unless_it_was_in_touch_as_that_began() {
         let hold = ClientHold::default();
         hold.set_wait(Some(Duration::ZERO));
-        assert!(!holds(&hold, 1, 0));
+        for (client, at) in [(1, 0), (2, 0), (1, 700), (1, 1400)] {
+            assert!(!holds(&hold, client, at));
+        }
         hold.set_wait(WAIT);
         assert!(!holds(&hold, 1, 2000));
         assert_eq!(
-            [2000, 3499, 3500, 60_000].map(|at| holds(&hold, 2, at)),
-            [true, true, false, false]
+            [2000, 2700, 3499, 3500, 60_000].map(|at| holds(&hold, 2, at)),
+            [true, true, true, false, false]
         );
         hold.set_wait(None);
         assert!(!holds(&hold, 3, 61_000));

@@ -59,6 +59,12 @@ impl Census<'_> {
             && Quorum::among(self.running(), is_silent).is_at_least_half()
     }
 
+    /// Whether at least half of the owners that are not down yet are silent.
+    pub(crate) fn is_losing_half(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+        let live = self.owners.iter().copied().filter(|&node| (self.fate)(node) == OwnerFate::Live);
+        live.clone().any(&is_silent) && Quorum::among(live, is_silent).is_at_least_half()
+    }
+
     fn running(&self) -> impl Iterator<Item = NodeId> {
         let may_run =
             |&node: &NodeId| matches!((self.fate)(node), OwnerFate::Live | OwnerFate::Silent);

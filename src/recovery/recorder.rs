@@ -49,6 +49,8 @@ pub struct Recovery<W> {
     journaling: Journaling<W>,
     purging: Purging,
     outage: Option<Outage>,
+    /// Whether half of the owners that are not down have fallen silent.
+    is_losing_touch: bool,
     /// The journaled and the other slots of the last terms, with their encodings.
     slot_lists: [(SlotSet, SlotList); 2],
     /// Whether the terms of the open epoch may no longer hold.
@@ -110,6 +112,7 @@ impl<W> Recovery<W> {
             presence: Presence::new(now),
             journaling: Journaling::new(),
             outage: None,
+            is_losing_touch: false,
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
@@ -475,6 +478,13 @@ impl<W> Recovery<W> {
         let fate = &|node| known.fate_of(node);
         let census = Census { owners: &known.owners(), fate, present: self.presence.count() + 1 };
         self.outage = Outage::after(self.outage.take(), &census, self.log_use(), now);
+        let is_silent = |node| known.is_silent(node, self.detection_time, now);
+        // The survivors of one outage can lose each other too, and their clients with them.
+        let was_losing_touch =
+            mem::replace(&mut self.is_losing_touch, census.is_losing_half(is_silent));
+        if self.is_losing_touch && !was_losing_touch && self.outage.is_some() {
+            self.handles.hold.forget_clients();
+        }
         let wait = match &self.outage {
             // A node that is back has yet to tell of its journals.
             Some(outage)
@@ -486,10 +496,7 @@ impl<W> Recovery<W> {
             }
             Some(_) => Some(self.answer_time),
             // The clients that are heard from now on won't have to wait once the outage begins.
-            None => {
-                let is_silent = |node| known.is_silent(node, self.detection_time, now);
-                census.has_lost_half(is_silent).then_some(Duration::ZERO)
-            }
+            None => census.has_lost_half(is_silent).then_some(Duration::ZERO),
         };
         self.handles.hold.set_wait(wait);
     }

@@ -24,7 +24,11 @@ fn cut_off(nodes: usize, victim: usize) -> World {
 fn old_values_after_return(nodes: usize, victim: usize, away_ms: u64, change: &str) -> usize {
     let mut world = cut_off(nodes, victim);
     advance(&mut world, away_ms);
-    let answer = ask(&mut world, &mut Client::new((victim + 1) % nodes), change);
+    old_values_after_change(world, victim, (victim + 1) % nodes, change)
+}
+
+fn old_values_after_change(mut world: World, victim: usize, other: usize, change: &str) -> usize {
+    let answer = ask(&mut world, &mut Client::new(other), change);
     assert!(!answer.contains("ERROR"), "{answer}");
     let mut client = Client::new(victim);
     let mut result = client.begin(&mut world, &for_each_key(|key| format!("mg {key} v\r\n")));
@@ -55,6 +59,29 @@ fn that_goes_for_either_half_for_flushes_and_beyond_the_grace_period() {
             assert_eq!(old, 0, "node {victim} of {nodes}, after {away_ms} ms");
         }
     }
+}
+
+#[test]
+fn a_client_that_loses_the_node_later_than_the_peers_gets_nothing_old() {
+    let mut world = cut_off(5, 0);
+    for _ in 0..15 {
+        ask(&mut world, &mut Client::new(0), "mn\r\n");
+        advance(&mut world, 100);
+    }
+    advance(&mut world, 5000);
+    assert_eq!(old_values_after_change(world, 0, 1, "flush_all\r\n"), 0);
+}
+
+#[test]
+fn the_survivor_of_an_earlier_outage_answers_nothing_old() {
+    let mut world = World::new(0, &Plan { nodes: 4, grace_ms: 5000, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 0, "at the start");
+    (2..4).for_each(|node| world.stall(node, 600_000));
+    advance(&mut world, 15_000);
+    ask(&mut world, &mut Client::new(0), &for_each_key(|key| format!("ms {key} 3\r\nold\r\n")));
+    world.partition(|node| node == 0);
+    advance(&mut world, 6000);
+    assert_eq!(old_values_after_change(world, 0, 1, "flush_all\r\n"), 0);
 }
 
 #[test]
