@@ -68,8 +68,9 @@ enum CliCommand {
     Drain(operator::DrainArgs),
     /// Stop waiting for a node that is gone for good
     ///
-    /// Its keys get new owners at once, hidden items are served again, and writes are accepted. If the node
-    /// took writes that no other one knows of, their keys may have older values afterwards.
+    /// Its keys get new owners at once, hidden items are served again, and a minority with full journals
+    /// writes again. If the node took writes that no other one knows of, their keys may have older values
+    /// afterwards. If it is only cut off, it loses its items when it returns.
     Dismiss(operator::DismissArgs),
     /// Make a node reload its config file, secret and certificates, like SIGHUP
     Reload(operator::ReloadArgs),

@@ -8,7 +8,8 @@ use ringcached_terminal::{CliError, Exit, output};
 use serde::Deserialize;
 
 const RISK: &str = "The cluster no longer waits for a dismissed node. If that node took writes that no \
-    other one knows of, their keys may have older values again: send flush_all if that matters";
+    other one knows of, their keys may have older values again: send flush_all if that matters. \
+    If it is only cut off, it loses its items when it returns, and the nodes on its side may too";
 
 /// The options of `dismiss`.
 #[derive(Clone, Debug, Args)]
