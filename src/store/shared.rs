@@ -297,7 +297,7 @@ impl StoreShared {
         // The flush floor already keeps out every copy that is as old as a flushed record, and
         // the owners of a retired one still have it.
         if !self.is_dropped(record) {
-            self.forgotten.raise(self.digests.slot(hash) as u32, record.version());
+            self.forgotten.raise_for(hash, self.digests.slot(hash) as u32, record.version());
         }
     }
 

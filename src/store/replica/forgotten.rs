@@ -3,30 +3,145 @@
 //!
 //! A store that lacks a key cannot tell by itself whether the key was ever written. With this one word it
 //! can: a copy with a higher version cannot have been overwritten by anything that the store once had.
+//!
+//! One busy key keeps the word of its slot recent, which would keep out the slot's other items for ever. So a
+//! key whose copy was turned away is **watched** for a while, and gets a word of its own.
 
+use crate::replica::merge::IN_FLIGHT_MS;
 use ringcached_protocol::item::Version;
-use std::sync::atomic::{AtomicU64, Ordering};
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The highest forgotten version of each slot.
 #[derive(Debug)]
-pub struct Forgotten(Box<[AtomicU64]>);
+pub struct Forgotten {
+    by_slot: Box<[AtomicU64]>,
+    /// Changes only under the lock of `watched`. It and the words are sequentially consistent, so a new watch
+    /// either sees a forgotten version in its slot, or is told of it.
+    is_watching: AtomicBool,
+    watched: Mutex<WatchedKeys>,
+}
+
+#[derive(Debug, Default)]
+struct WatchedKeys {
+    by_key: BTreeMap<KeyHash, Version>,
+    /// All watches end when a write from after this time is forgotten.
+    until_unix_ms: u64,
+}
+
+/// Further keys wait for their turn. These take about 500 kB.
+const WATCHED_MAX: usize = 1 << 14;
+
+/// A sender tries again when the writes in flight have ended. This leaves time for several attempts.
+const WATCH_MS: u64 = 4 * IN_FLIGHT_MS;
 
 impl Forgotten {
     pub(crate) fn new(slot_bits: u8) -> Self {
-        Self(bytemuck::zeroed_slice_box(1 << slot_bits))
+        Self {
+            by_slot: bytemuck::zeroed_slice_box(1 << slot_bits),
+            is_watching: AtomicBool::new(false),
+            watched: Mutex::default(),
+        }
     }
 
     /// The highest version that was forgotten in a slot; zero if there is none.
     #[must_use]
     pub fn highest(&self, slot: u32) -> Version {
-        Version(self.0.get(slot as usize).map_or(0, |word| word.load(Ordering::Acquire)))
+        Version(self.by_slot.get(slot as usize).map_or(0, |word| word.load(Ordering::SeqCst)))
+    }
+
+    /// Records that writes of any keys of a slot may have been forgotten.
+    pub fn raise(&self, slot: u32, version: Version) {
+        self.raise_word(slot, version);
+        if self.is_watching.load(Ordering::SeqCst) {
+            self.end_watches(&mut self.watched.locked());
+        }
     }
 
     /// Records a forgotten write. Call it before the record leaves the index, so that no thread sees
     /// neither of them.
-    pub fn raise(&self, slot: u32, version: Version) {
-        if let Some(word) = self.0.get(slot as usize) {
-            word.fetch_max(version.0, Ordering::AcqRel);
+    #[inline]
+    pub(crate) fn raise_for(&self, hash: KeyHash, slot: u32, version: Version) {
+        self.raise_word(slot, version);
+        if self.is_watching.load(Ordering::SeqCst) {
+            self.tell_watches(hash, version);
         }
+    }
+
+    /// The highest version that may have been forgotten for a key. From now on, other keys don't raise it.
+    #[cold]
+    pub(crate) fn watch(&self, hash: KeyHash, slot: u32) -> Version {
+        let mut watched = self.watched.locked();
+        if let Some(&highest) = watched.by_key.get(&hash) {
+            return highest;
+        }
+        self.is_watching.store(true, Ordering::SeqCst);
+        let highest = self.highest(slot);
+        if watched.by_key.len() < WATCHED_MAX {
+            watched.by_key.insert(hash, highest);
+            watched.until_unix_ms = watched.until_unix_ms.max(highest.unix_ms() + WATCH_MS);
+        }
+        highest
+    }
+
+    #[inline]
+    fn raise_word(&self, slot: u32, version: Version) {
+        if let Some(word) = self.by_slot.get(slot as usize) {
+            word.fetch_max(version.0, Ordering::SeqCst);
+        }
+    }
+
+    #[cold]
+    fn tell_watches(&self, hash: KeyHash, version: Version) {
+        let mut watched = self.watched.locked();
+        if version.unix_ms() > watched.until_unix_ms {
+            self.end_watches(&mut watched);
+        } else if let Some(highest) = watched.by_key.get_mut(&hash) {
+            *highest = version.max(*highest);
+        }
+    }
+
+    fn end_watches(&self, watched: &mut WatchedKeys) {
+        *watched = WatchedKeys::default();
+        self.is_watching.store(false, Ordering::SeqCst);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_protocol::item::Timestamp;
+
+    const QUIET: KeyHash = KeyHash(1);
+    const BUSY: KeyHash = KeyHash(2);
+
+    fn at(ms: u64) -> Version {
+        Version::start_of(Timestamp::from_unix_ms(1_800_000_000_000 + ms))
+    }
+
+    #[test]
+    fn a_watched_key_is_raised_only_by_what_may_be_its_own_writes() {
+        let forgotten = Forgotten::new(1);
+        forgotten.raise_for(BUSY, 0, at(1));
+        assert_eq!(forgotten.watch(QUIET, 0), at(1));
+        forgotten.raise_for(BUSY, 0, at(5));
+        assert_eq!(forgotten.watch(QUIET, 0), at(1));
+        forgotten.raise_for(QUIET, 0, at(3));
+        assert_eq!(forgotten.watch(QUIET, 0), at(3));
+        forgotten.raise(0, at(7));
+        assert_eq!(forgotten.watch(QUIET, 0), at(7));
+    }
+
+    #[test]
+    fn a_watch_ends_by_itself() {
+        let forgotten = Forgotten::new(1);
+        forgotten.raise_for(BUSY, 0, at(0));
+        forgotten.watch(QUIET, 0);
+        forgotten.raise_for(BUSY, 0, at(WATCH_MS + 1));
+        assert!(!forgotten.is_watching.load(Ordering::SeqCst));
+        assert_eq!(forgotten.watch(QUIET, 0), at(WATCH_MS + 1));
     }
 }

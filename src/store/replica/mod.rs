@@ -100,7 +100,7 @@ impl<'a> StoreReplica<'a> {
         let Some(place) = self.store.shared.index.place(hash).filter(has_version) else {
             return false;
         };
-        self.store.shared.forgotten.raise(self.slot(hash), version);
+        self.store.shared.forgotten.raise_for(hash, self.slot(hash), version);
         stripe.log_mut().remove(&self.store.shared, hash, place);
         true
     }

@@ -590,8 +590,13 @@ impl Stripe {
         // Later writes on this node get greater versions.
         self.clock.observe(version);
         let (local, tombstone) = shared.version_of(request.key);
-        let may_be_replaced =
-            || shared.forgotten.highest(slot) >= version.max(source.current_until);
+        let may_be_replaced = || {
+            let known_until = version.max(source.current_until);
+            // An old item comes from a sync, which is going to send it again.
+            let is_old = version < source.current_until;
+            shared.forgotten.highest(slot) >= known_until
+                && (!is_old || shared.forgotten.watch(request.key.hash, slot) >= known_until)
+        };
         let outcome = match (version.cmp(&local), copied.body) {
             // A tombstone may be from before writes that this store has missed.
             (_, Some(_)) if (local == Version::ZERO || tombstone) && may_be_replaced() => {
@@ -725,7 +730,7 @@ impl Stripe {
         version: Version,
     ) {
         let hash = request.key.hash;
-        shared.forgotten.raise(shared.digests.slot(hash) as u32, version);
+        shared.forgotten.raise_for(hash, shared.digests.slot(hash) as u32, version);
         let (local, _) = shared.version_of(request.key);
         if local != Version::ZERO
             && let Some(place) = shared.index.place(hash)
