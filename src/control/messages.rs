@@ -88,9 +88,8 @@ impl ControlMessage {
             }
             Message::Departures(json) => {
                 // Another version may have a fate that this one doesn't know.
-                Some(Self::Update(PeerUpdate::Departures(
-                    serde_json::from_slice(json).unwrap_or_default(),
-                )))
+                let departures = serde_json::from_slice(json).unwrap_or_default();
+                Some(Self::Update(PeerUpdate::Departures(departures)))
             }
             Message::RingsWanted => Some(Self::RingsWanted),
             Message::FormerRing(bytes) => {

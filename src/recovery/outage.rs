@@ -6,6 +6,7 @@ use ringcached_cluster::Quorum;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::BTreeSet;
+use std::mem;
 use std::time::Duration;
 
 /// How long a node that may be cut off expects the others back. Without its journals, it would empty
@@ -20,6 +21,8 @@ pub(crate) struct Outage {
     owners: BTreeSet<NodeId>,
     /// Whether more than half of the owners have been silent.
     is_minority: bool,
+    /// Whether half of the owners that are not down are silent.
+    is_splitting: bool,
     since: Timestamp,
     recorded_bytes_before: u64,
 }
@@ -60,7 +63,7 @@ impl Census<'_> {
     }
 
     /// Whether at least half of the owners that are not down yet are silent.
-    pub(crate) fn is_losing_half(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
+    fn is_losing_half(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         let live = self.owners.iter().copied().filter(|&node| (self.fate)(node) == OwnerFate::Live);
         live.clone().any(&is_silent) && Quorum::among(live, is_silent).is_at_least_half()
     }
@@ -86,6 +89,7 @@ impl Outage {
         let begin = || Self {
             owners: census.running().collect(),
             is_minority: false,
+            is_splitting: true,
             since: now,
             recorded_bytes_before: log.recorded_bytes,
         };
@@ -95,6 +99,16 @@ impl Outage {
         let is_over = Quorum::of(present, outage.owners.len()).is_more_than_half()
             || now >= outage.since + CUT_OFF_RETENTION;
         (has_lost_half || !is_over).then_some(outage)
+    }
+
+    /// Whether this node has just lost half of the other survivors too, and perhaps its clients with them.
+    pub(crate) fn splits_again(
+        &mut self,
+        census: &Census<'_>,
+        is_silent: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let was_splitting = mem::replace(&mut self.is_splitting, census.is_losing_half(is_silent));
+        self.is_splitting && !was_splitting
     }
 
     pub(crate) fn owners(&self) -> impl Iterator<Item = NodeId> {

@@ -49,8 +49,6 @@ pub struct Recovery<W> {
     journaling: Journaling<W>,
     purging: Purging,
     outage: Option<Outage>,
-    /// Whether half of the owners that are not down have fallen silent.
-    is_losing_touch: bool,
     /// The journaled and the other slots of the last terms, with their encodings.
     slot_lists: [(SlotSet, SlotList); 2],
     /// Whether the terms of the open epoch may no longer hold.
@@ -112,7 +110,6 @@ impl<W> Recovery<W> {
             presence: Presence::new(now),
             journaling: Journaling::new(),
             outage: None,
-            is_losing_touch: false,
             slot_lists: Default::default(),
             has_changed: true,
             has_stopped: false,
@@ -479,10 +476,7 @@ impl<W> Recovery<W> {
         let census = Census { owners: &known.owners(), fate, present: self.presence.count() + 1 };
         self.outage = Outage::after(self.outage.take(), &census, self.log_use(), now);
         let is_silent = |node| known.is_silent(node, self.detection_time, now);
-        // The survivors of one outage can lose each other too, and their clients with them.
-        let was_losing_touch =
-            mem::replace(&mut self.is_losing_touch, census.is_losing_half(is_silent));
-        if self.is_losing_touch && !was_losing_touch && self.outage.is_some() {
+        if self.outage.as_mut().is_some_and(|outage| outage.splits_again(&census, is_silent)) {
             self.handles.hold.forget_clients();
         }
         let wait = match &self.outage {

@@ -71,7 +71,7 @@ impl Reconciler {
                 out.send(Transmit::call_for(witness.node, call, now, answer));
             }
             RecoveryCommand::Acknowledge(writes) => {
-                writes.into_iter().for_each(JournalWait::finish)
+                writes.into_iter().for_each(JournalWait::finish);
             }
             RecoveryCommand::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
             RecoveryCommand::Resync(node) => self.syncs.resync(node),

@@ -26,7 +26,7 @@ pub struct PeerHistory {
 }
 
 /// An unbroken line of nodes that have passed on all that they know, named by its start in Unix milliseconds.
-/// As in PostgreSQL, a node that gives up part of its past begins a new one.
+/// As in Postgres, a node that gives up part of its past begins a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timeline(pub u64);
 

@@ -10,6 +10,7 @@ use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Meta, RecacheState, Timestamp, Version};
 use ringcached_recovery::ExportedItem;
 use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::StoredItem;
 use ringcached_wire::{
     EncodedReceipt, QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem,
 };
@@ -278,7 +279,7 @@ impl CopyCall {
             meta.version = meta.version.predecessor();
         }
         let value = whole.filter(|item| !item.is_tombstone());
-        let large_value = value.and_then(|item| item.large_value()).map(Bytes::from_owner);
+        let large_value = value.and_then(StoredItem::large_value).map(Bytes::from_owner);
         let copied = if large_value.is_none() { value } else { None };
         // The store copies whole words.
         let value_room = copied.map_or(0, |item| item.value_len().next_multiple_of(4));
@@ -291,7 +292,7 @@ impl CopyCall {
         let value_end = self.bytes.len();
         let is_tombstone = value.is_none();
         self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
-        value.map_or(0, |item| item.value_len())
+        value.map_or(0, StoredItem::value_len)
     }
 
     pub(crate) fn receiver(&self) -> NodeId {

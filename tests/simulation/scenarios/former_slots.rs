@@ -58,7 +58,7 @@ fn check_warm_restart(world: &mut World, node: usize) {
         world.stop_warm(node);
         wait_until(world, "the stop", |world| !world.is_up(node));
         // Its slots stay for as long as nothing is written.
-        let sets: String = (0..200).map(|key| format!("ms {key} 0\r\n\r\n")).collect();
+        let sets = (0..200).map(|key| format!("ms {key} 0\r\n\r\n")).collect::<Vec<_>>().concat();
         ask(world, &mut Client::new((node + 1) % NODES), &sets);
     };
     check_return(world, &[node], stop, |world| world.start_warm(node));

@@ -235,7 +235,9 @@ fn hits_around_a_slow_stop(seed: u64, pause_ms: u64) -> [Vec<usize>; 2] {
         advance(&mut world, pause_ms);
     }
     shuffle(&mut world, &mut nodes);
-    nodes.iter().for_each(|&node| world.start_warm(node));
+    for node in nodes {
+        world.start_warm(node);
+    }
     wait_until_settled(&mut world, seed, "after the restart");
     [before, hits(&mut world)]
 }

@@ -178,7 +178,7 @@ fn a_stalled_node_does_not_prolong_a_hand_over() {
 fn a_node_that_is_cut_off_as_a_change_commits_passes_on_its_later_writes() {
     const KEYS: usize = 200;
     let mut world = three_nodes(0);
-    let sets: String = (0..KEYS).map(|key| format!("ms {key} 3\r\nold\r\n")).collect();
+    let sets = (0..KEYS).map(|key| format!("ms {key} 3\r\nold\r\n")).collect::<Vec<_>>().concat();
     ask(&mut world, &mut Client::new(0), &sets);
     let leader = coordinator(&world);
     let victim = (leader + 1) % 3;

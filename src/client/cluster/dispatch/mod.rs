@@ -334,10 +334,8 @@ impl Dispatch {
         let progress = &mut batch.progress[number];
         let request = batch.requests.request(number);
         let was_sent = progress.sends > 0;
-        if let Some(held_back) =
-            progress.held_back.take_if(|held| self.peers.get(held.0).is_accepted)
-        {
-            return self.acknowledge(slot, number, held_back.0, held_back.1, now);
+        if let Some(held) = progress.held_back.take_if(|held| self.peers.get(held.0).is_accepted) {
+            return self.acknowledge(slot, number, held.0, held.1, now);
         }
         if now >= batch.deadline {
             return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);

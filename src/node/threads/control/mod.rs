@@ -668,7 +668,7 @@ impl ControlLoop {
                     self.log.log_member(&change, &name, self.controller.members());
                 }
                 ControlEffect::LogRingPhase(phase, revision) => {
-                    self.log.log_ring_phase(phase, revision)
+                    self.log.log_ring_phase(phase, revision);
                 }
                 ControlEffect::LogSettings(settings) => {
                     log_settings(settings, self.configuration.configured_settings());

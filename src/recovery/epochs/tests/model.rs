@@ -405,7 +405,7 @@ impl Model {
             Flaw::QuarantinedNodesPassForCurrent => report.history.awaited_peers = None,
             Flaw::TheTimelineIsIgnored => report.history.timeline = Some(Timeline(0)),
             Flaw::OldAnswersCount => {
-                report.echo = report.echo.map(|(process, _)| (process, u64::MAX))
+                report.echo = report.echo.map(|(process, _)| (process, u64::MAX));
             }
             _ => {}
         }
