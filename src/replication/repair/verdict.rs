@@ -187,6 +187,34 @@ mod tests {
     }
 
     #[test]
+    fn a_busy_key_keeps_out_an_item_of_its_slot_only_once() {
+        let (parts, worker, _) = node_with_item();
+        let replica = parts.store.replica();
+        let slot_of = |key: &str| {
+            replica.slot(worker.router().hashed(Key::new(key.as_bytes()).unwrap()).hash)
+        };
+        let neighbour = (0..u32::MAX)
+            .map(|number| number.to_string())
+            .find(|key| slot_of(key) == slot_of("busy"));
+        let neighbour = neighbour.unwrap();
+        let [busy, quiet] = ["busy", &neighbour]
+            .map(|key| worker.router().hashed(Key::new(key.as_bytes()).unwrap()));
+        let item = |version| ReplicatedItem {
+            version: Version(version),
+            expiry: Expiry::Never,
+            body: Some(body()),
+        };
+        let outcomes = [(30, 26), (50, 40)].map(|(forgotten, current_until)| {
+            replica.merge(busy, NOW, &item(forgotten));
+            assert!(replica.discard(busy.hash, Version(forgotten)));
+            let source =
+                CopySource { current_until: Version(current_until), has_current_expiry: true };
+            replica.merge_from(quiet, NOW, &item(25), source)
+        });
+        assert_eq!(outcomes, [MergeOutcome::Late, MergeOutcome::Stored]);
+    }
+
+    #[test]
     fn an_older_tombstone_does_not_vouch_for_an_item() {
         let (parts, worker, item) = node_with_item();
         let key = worker.router().hashed(Key::new(b"key").unwrap());
