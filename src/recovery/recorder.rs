@@ -42,6 +42,7 @@ const RETRY_MS: u64 = 100;
 const ARP_RETRY: Duration = Duration::from_secs(1);
 
 /// Records in which slots this node writes and without whom, and drops what others have written without it.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct Recovery<W> {
     handles: RecoveryHandles<W>,
     epochs: Epochs,
