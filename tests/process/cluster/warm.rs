@@ -31,6 +31,8 @@ fn items_deleted_during_a_restart_stay_deleted() {
 #[ignore = "full suite"]
 fn a_file_is_read_after_the_grace_period() {
     change_while_away("--grace 1", |others| {
+        // It keeps them for as long as nothing is written.
+        fill(&others[0]);
         wait_until("its slots have other owners", || on_ring(&others[0]) == others.len());
     });
 }
