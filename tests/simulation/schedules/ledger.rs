@@ -154,7 +154,10 @@ impl Ledger {
         match self.debts.get_mut(&number) {
             Some(debt) if is_stored && rival_stores(number) => {
                 debt.rival = Rival::Stored;
+                // The failed write may have been executed, and a key that two sides have written misses.
+                let is_apart = side.as_ref().is_some_and(|side| !side.contains(&debt.node));
                 self.record_change(number, side, world);
+                self.keys[number].may_miss |= is_apart;
             }
             // On another side, it may have appended to the old value after the removal.
             None if !rival_stores(number) && side.is_some() => self.keys[number].is_changed = false,
