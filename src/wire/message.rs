@@ -33,7 +33,7 @@ pub enum Message<'a> {
     CompareDigests(CompareDigests<'a>),
     /// Asks which of these items the receiver has.
     CompareItems(CompareItems<'a>),
-    /// A report on epochs, as [`encode_epochs`](crate::encode_epochs) writes it.
+    /// A report on epochs, as `ringcached-recovery` encodes it.
     Epochs(&'a [u8]),
     /// The answer to a message of a slot sync, or to a [`FlushProposal`].
     SyncAnswer(SyncAnswer<'a>),
