@@ -311,9 +311,12 @@ impl<W> Recovery<W> {
         let reports = self
             .epochs
             .poll_reports(OwnFacts { ring: known.ring_id(known.me.node), takes_values }, now);
-        out.extend(
-            reports.into_iter().map(|(node, report)| RecoveryCommand::Report(node, report.into())),
-        );
+        // A node that has withdrawn is about to be cut off. If a last report opened an epoch, it could not
+        // close it, and the others would hide their items until its return.
+        if !known.me.fitness.is_withdrawn() {
+            let send = |(node, report)| RecoveryCommand::Report(node, Box::new(report));
+            out.extend(reports.into_iter().map(send));
+        }
         self.handles.trust.set_own_sequence(self.epochs.sequence());
         self.purging.finish(known, out);
         commands

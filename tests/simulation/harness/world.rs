@@ -901,7 +901,7 @@ impl World {
 
     /// Drops a link that this node has ended. What it still had to send is lost. The other node
     /// learns of it later.
-    fn drop_link(&mut self, at: usize, peer: usize) {
+    pub(crate) fn drop_link(&mut self, at: usize, peer: usize) {
         let Some(up) = &mut self.nodes[at].up else { return };
         let Some(link_end) = up.links.remove(&peer) else { return };
         up.controller.handle_unlinked(&link_end.link).unwrap();

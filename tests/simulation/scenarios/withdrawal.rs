@@ -6,7 +6,7 @@ use crate::harness::client::{BatchResult, Client};
 use crate::harness::faults::GRACE_MS;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use ringcached_cluster::{Fitness, Impairment, Member};
+use ringcached_cluster::{Cause, Fitness, Impairment, Member, MemberEvent, NodeState};
 
 const COUNTERS: usize = 12;
 
@@ -172,6 +172,42 @@ fn a_node_that_keeps_stalling_stays_out_until_that_ends() {
         assert_eq!(scene.world.nodes[0].generation, generation, "{duty_ms:?}: it has returned");
         scene.set_fault(None);
         scene.work_until(20_000, |scene| scene.is_live(0) && scene.world.is_settled());
+    }
+}
+
+/// Node 4 hears of it last, and still takes its reports when the others have closed their links.
+#[test]
+#[ignore = "full suite"]
+fn nobody_hides_items_for_a_node_that_has_withdrawn() {
+    let mut scene = Scene::new(12, &FIVE);
+    scene.work(10);
+    scene.set_fault(Some(Impairment::HungThread));
+    scene.work_until(6000, |scene| {
+        scene.world.nodes[0].up.as_ref().unwrap().controller.info().state == NodeState::Joining
+    });
+    scene.world.gossip_delayed.insert(4);
+    scene.work(20);
+    for node in 1..4 {
+        scene.world.stall_link(node, 0);
+        scene.world.stall_link(node, 4);
+    }
+    scene.work_until(6000, |scene| !scene.is_live(0));
+    for node in 1..4 {
+        scene.world.cut_links(0, node);
+        scene.world.drop_link(0, node);
+    }
+    // It begins its join anew, as it does when it hears that it is down.
+    let now = scene.world.now_at(0);
+    let victim = &mut scene.world.nodes[0].up.as_mut().unwrap().controller;
+    let event = MemberEvent::Renewed { generation: victim.info().generation, cause: Cause::Itself };
+    victim.handle_event(&event, now).unwrap();
+    scene.work(300);
+    (1..4).for_each(|node| scene.world.resume_link(node, 4));
+    scene.world.gossip_delayed.clear();
+    for _ in 0..500 {
+        scene.work(10);
+        let mut others = scene.world.nodes[1..].iter().flat_map(|node| &node.up);
+        assert!(others.all(|up| up.parts.repairs.purges.hidden_slots() == 0));
     }
 }
 
