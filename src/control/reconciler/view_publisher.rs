@@ -64,7 +64,9 @@ impl ViewPublisher {
         self.write_quorum = least;
         let me = usize::from(Capability::of(known.info().state) == Capability::Executes);
         let serving = me + known.membership().serving_others().len();
-        let is_few = least > 1 && serving < least;
+        // A node that has just started is still hearing of the others, and leaves the count to the primaries.
+        let has_counted = me > 0 || known.own().has_served();
+        let is_few = has_counted && least > 1 && serving < least;
         if self.authority.set_lacks_write_quorum(is_few) != is_few {
             out.push(ControlEffect::LogWritesAccepted(!is_few, serving));
         }
