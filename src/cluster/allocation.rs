@@ -110,8 +110,9 @@ impl<'a> Bootstrap<'a> {
 
     /// The first rings of the cluster.
     ///
-    /// A node drops the items of the slots that its first ring doesn't give it. So if this node has items,
-    /// the ring is the saved one, with those nodes that have saved the same. All others join it.
+    /// If this node has items, the ring is the saved one, so that none of them has to move. Nodes that are
+    /// back without the same ring leave it, and join again. Those that are missing stay on it for their
+    /// grace period, because copying their slots would evict items.
     ///
     /// # Errors
     /// If the layout is invalid, or there are too many nodes.
@@ -129,8 +130,7 @@ impl<'a> Bootstrap<'a> {
             Some(saved) => saved.retain(|node| {
                 let has_same =
                     |info: &&NodeInfo| info.is_warm && info.saved_ring == saved.fingerprint();
-                node.id == me.node
-                    || others.iter().any(|info| info.node == node.id && has_same(info))
+                others.iter().filter(|info| info.node == node.id).all(has_same)
             }),
         }?;
         // If the configuration asks for other copies than the saved ring has, a ring change follows.
@@ -168,10 +168,10 @@ mod tests {
     }
 
     #[test]
-    fn the_first_ring_takes_no_slot_from_a_node_with_items() {
+    fn the_first_ring_takes_no_slot_from_a_node_that_has_items_or_is_missing() {
         let older = ring(&[1, 2, 3, 4]);
         let (saved, _) = older.add(Node::new(NodeId(5))).unwrap();
-        let others = [warm(2, &saved), warm(3, &older), info(4, 1, 1), warm(5, &saved)];
+        let others = [warm(2, &saved), warm(3, &older), info(4, 1, 1)];
         let others: Vec<&NodeInfo> = others.iter().collect();
         let bootstrap = Bootstrap { me: &warm(1, &saved), others: &others, saved: Some(&saved) };
         let first = bootstrap.rings(&LAYOUT).unwrap().old;

@@ -33,6 +33,18 @@ pub enum SeedsMet {
     Few,
 }
 
+impl SeedsMet {
+    /// The node itself counts in both numbers.
+    #[must_use]
+    pub fn of(met: usize, all: usize) -> Self {
+        match met {
+            _ if met == all => Self::All,
+            _ if Quorum::of(met, all).is_more_than_half() => Self::Most,
+            _ => Self::Few,
+        }
+    }
+}
+
 impl Seeds {
     /// The number of seeds. The node at address `me` always counts as one of them.
     #[must_use]
@@ -46,12 +58,7 @@ impl Seeds {
     pub fn met(&self, me: SocketAddr, is_met: impl Fn(SocketAddr) -> bool) -> SeedsMet {
         let all = self.count(me);
         let met = 1 + self.addresses.iter().filter(|&&seed| seed != me && is_met(seed)).count();
-        match met {
-            1 if all == 1 && self.has_names => SeedsMet::Most,
-            _ if met == all => SeedsMet::All,
-            _ if Quorum::of(met, all).is_more_than_half() => SeedsMet::Most,
-            _ => SeedsMet::Few,
-        }
+        if all == 1 && self.has_names { SeedsMet::Most } else { SeedsMet::of(met, all) }
     }
 }
 

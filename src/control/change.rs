@@ -1,5 +1,6 @@
 //! What the decisions return.
 
+use crate::draining::DrainOutcome;
 use crate::knowledge::lifecycle::LifecycleInput;
 use ringcached_cluster::{AppliedRings, Fitness};
 use ringcached_ring::NodeId;
@@ -12,6 +13,10 @@ pub(crate) enum Change {
     Lifecycle(LifecycleInput),
     /// Announce this fitness.
     Fitness(Fitness),
+    /// Drain this node, although it was only asked to stop.
+    Drain,
+    /// Let the process end, because its stop or drain has come to this.
+    EndHandOver(DrainOutcome),
     /// Announce again that this node joins, if that is due, because a reply may have been lost.
     RepeatJoin,
     /// Wait until all peers say once more that they have synced this node.

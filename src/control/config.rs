@@ -13,8 +13,8 @@ pub struct ControllerConfig {
     /// The ring of the warm file, which has the slots of that layout. The caller also puts its fingerprint
     /// into [`NodeInfo::saved_ring`].
     pub saved_ring: Option<Ring>,
-    /// The members that the warm file names, so that operators can be told which of them are missing.
-    pub saved_members: Vec<NodeInfo>,
+    /// The members that the warm file names.
+    pub saved_members: SavedMembers,
     /// How long a node may be down before its slots get new owners.
     pub grace: Duration,
     /// The nodes to join. This node bootstraps no cluster without them.
@@ -32,4 +32,13 @@ pub struct ControllerConfig {
     pub discovery: DiscoveryScope,
     /// The least number of serving nodes that this one must see to accept writes.
     pub min_nodes_for_writes: usize,
+}
+
+/// The other nodes that a process knew of when it stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedMembers {
+    /// Those that the next process may have to wait for.
+    pub infos: Vec<NodeInfo>,
+    /// Whether it waits for them in place of its seeds, because too many of those were dismissed.
+    pub replace_seeds: bool,
 }

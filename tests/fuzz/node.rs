@@ -2,6 +2,7 @@
 
 use ringcached_client::ClientBuilder;
 use ringcached_cluster::{ClusterView, NodeInfo, NodeState, Seeds};
+use ringcached_control::SavedMembers;
 use ringcached_control::{Controller, ControllerConfig, DiscoveryScope};
 use ringcached_gossip::GossipConfig;
 use ringcached_node::testing::{NodeHost, NodeParts};
@@ -108,7 +109,7 @@ impl SmallNode {
         let config = ControllerConfig {
             layout: layout(),
             saved_ring: ring,
-            saved_members: Vec::new(),
+            saved_members: SavedMembers::default(),
             grace: Duration::from_secs(60),
             seeds: Seeds { addresses, ..Seeds::default() },
             bootstrap_wait_all_met: Duration::ZERO,

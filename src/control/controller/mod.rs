@@ -19,7 +19,7 @@ pub(crate) mod pace;
 mod tests;
 
 use crate::change::Change;
-use crate::config::ControllerConfig;
+use crate::config::{ControllerConfig, SavedMembers};
 use crate::configuration::NodeConfiguration;
 use crate::decisions::announces::PendingAnnounces;
 use crate::decisions::coordinator::Coordinator;
@@ -604,8 +604,7 @@ impl Controller {
         self.reconciler.advance_recovery(&mut self.out);
         if self.withdrawal.is_out() {
             // A node that is out neither joins, nor syncs or leads others.
-            self.leaver.advance_while_out();
-
+            self.apply(self.leaver.advance_while_out())?;
             self.reconciler.check_begun_work(&mut self.out)?;
             return self.check_links();
         }
@@ -652,13 +651,13 @@ impl Controller {
     /// Advances the changes that this node drives: its join, its stop or drain, and the ring change
     /// that it coordinates.
     fn advance_own_changes(&mut self, now: Timestamp) -> Result<(), RingError> {
-        let join = self.joiner.advance(
-            &mut self.follower,
-            &self.coordinator,
-            self.reconciler.state(),
-            now,
-        )?;
-        self.apply(join)?;
+        self.joiner.review_seeds(self.reconciler.known());
+        let join =
+            self.joiner.advance(&self.follower, &self.coordinator, self.reconciler.state(), now)?;
+        if let Some(rings) = join.first_rings {
+            self.follower.follow(rings);
+        }
+        self.apply(join.changes)?;
         let hand_over =
             self.leaver.advance(&self.follower, &self.coordinator, self.reconciler.state());
         self.apply(hand_over)?;
@@ -757,14 +756,18 @@ impl Controller {
 
     /// The members for a warm file: those that the next process may have to wait for.
     #[must_use]
-    pub fn save_members(&self) -> Vec<NodeInfo> {
+    pub fn save_members(&self) -> SavedMembers {
         let known = self.reconciler.known();
         let mut nodes = self.reconciler.state().recovery.epochs().awaited_nodes();
         nodes.extend(known.members().iter().map(|(node, _)| node));
         if known.rings().is_none() {
             nodes.extend(known.missing_members().map(|info| info.node));
         }
-        nodes.into_iter().filter_map(|node| known.last_info(node)).cloned().collect()
+        let awaited = nodes.difference(known.membership().dismissed());
+        SavedMembers {
+            infos: awaited.filter_map(|&node| known.last_info(node)).cloned().collect(),
+            replace_seeds: self.joiner.are_seeds_outdated(),
+        }
     }
 
     /// The epochs for a warm file.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::change::NextPhase;
+use crate::config::SavedMembers;
 use crate::discovery::DiscoveryScope;
 use crate::draining::{DrainOutcome, HandOverScope};
 use crate::wiring::ControlParts;
@@ -31,7 +32,7 @@ fn serving_controller(parts: &Arc<ReplicationParts>) -> Controller {
 fn controller_in(parts: &Arc<ReplicationParts>, state: NodeState) -> Controller {
     let config = ControllerConfig {
         saved_ring: None,
-        saved_members: Vec::new(),
+        saved_members: SavedMembers::default(),
         layout: Layout::default(),
         grace: Duration::from_secs(60),
         seeds: Seeds::default(),

@@ -9,7 +9,7 @@ use crate::config::ControllerConfig;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
 use crate::state::ControlState;
-use ringcached_cluster::{Bootstrap, NodeInfo, NodeState, Quorum, Seeds, SeedsMet};
+use ringcached_cluster::{Bootstrap, NodeState, Quorum, RingState, Seeds, SeedsMet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::LifeStage;
 use ringcached_replication::Authority;
@@ -23,10 +23,20 @@ use std::time::Duration;
 pub(crate) struct Joiner {
     authority: Arc<Authority>,
     seeds: Seeds,
+    /// Whether so many seeds were dismissed that the rest could never begin the cluster again. Which seed
+    /// was which member cannot be told, because its name may no longer resolve.
+    are_seeds_outdated: bool,
     started: Timestamp,
     bootstrap_wait_all_met: Duration,
     bootstrap_wait_most_met: Duration,
     grace: Duration,
+}
+
+/// What a joining node has decided.
+pub(crate) struct JoinStep {
+    pub(crate) changes: Vec<Change>,
+    /// The rings of a cluster that it begins.
+    pub(crate) first_rings: Option<RingState>,
 }
 
 impl Joiner {
@@ -38,6 +48,7 @@ impl Joiner {
         Self {
             authority: Arc::clone(authority),
             seeds: config.seeds,
+            are_seeds_outdated: config.saved_members.replace_seeds,
             started,
             bootstrap_wait_all_met: config.bootstrap_wait_all_met,
             bootstrap_wait_most_met: config.bootstrap_wait_most_met,
@@ -49,17 +60,30 @@ impl Joiner {
         self.seeds = seeds;
     }
 
+    /// Lets the members take the place of the seeds while too many of those are gone for good.
+    pub(crate) fn review_seeds(&mut self, known: &Knowledge) {
+        let has_dismissed = !known.membership().dismissed().is_empty();
+        let knows_members = known.rings().is_some() || !known.saved_members().is_empty();
+        if self.are_seeds_outdated || has_dismissed && knows_members {
+            self.are_seeds_outdated = self.configured_seeds_met(known) == SeedsMet::Few;
+        }
+    }
+
+    pub(crate) fn are_seeds_outdated(&self) -> bool {
+        self.are_seeds_outdated
+    }
+
     /// Takes the next step of a joining node, or says what it waits for.
     pub(crate) fn advance(
         &self,
-        follower: &mut RingFollower,
+        follower: &RingFollower,
         coordinator: &Coordinator,
         state: ControlState<'_>,
         now: Timestamp,
-    ) -> Result<Vec<Change>, RingError> {
+    ) -> Result<JoinStep, RingError> {
         let known = state.known;
         if known.lifecycle().stage() != LifeStage::Joining {
-            return Ok(vec![Change::JoinWait(None)]);
+            return Ok(JoinStep { changes: vec![Change::JoinWait(None)], first_rings: None });
         }
         let peers = &known.required_syncs(now);
         let is_accepted = known.own().is_accepted_by(&known.membership().generations(peers));
@@ -79,14 +103,16 @@ impl Joiner {
         if known.own().is_return_refused() {
             changes.push(Change::ForgetSyncs);
         }
-        let goal = match verdict {
-            Ok(Clearance::Enter(goal)) => Some(goal),
-            Ok(Clearance::Bootstrap) => {
-                changes.extend(bootstrap_if_first(peers, follower, known)?);
-                None
-            }
-            Err(_) => None,
+        let saved = follower.former_ring();
+        let (goal, first_rings) = match verdict {
+            Ok(Clearance::Enter(goal)) => (Some(goal), None),
+            Ok(Clearance::Bootstrap) => (None, bootstrap_if_first(peers, saved, known)?),
+            Err(_) => (None, None),
         };
+        if first_rings.is_some() {
+            let owners = saved.into_iter().flat_map(Ring::nodes).map(|node| node.id);
+            changes.push(Change::LeftBehind(owners.filter(|&node| !known.is_up(node)).collect()));
+        }
         changes.push(Change::Lifecycle(LifecycleInput::Joins { goal, is_accepted }));
         let unmet = verdict.err();
         if !peers.is_empty() && unmet.as_ref().is_some_and(|unmet| unmet.0 != Condition::Ring) {
@@ -97,7 +123,7 @@ impl Joiner {
         }
         let wait = |Unmet(condition, nodes)| JoinWait { reason: condition.reason(), nodes };
         changes.push(Change::JoinWait(unmet.map(wait)));
-        Ok(changes)
+        Ok(JoinStep { changes, first_rings })
     }
 
     fn bootstrap_barred_by(&self, known: &Knowledge, now: Timestamp) -> Option<Condition> {
@@ -148,15 +174,21 @@ impl Joiner {
         if !self.awaits_seeds(known, now) || self.seeds_met(known) != SeedsMet::Few {
             return Vec::new();
         }
-        known.missing_members().map(|info| info.node).collect()
+        let missing = known.missing_members().map(|info| info.node);
+        missing.filter(|node| !known.membership().dismissed().contains(node)).collect()
     }
 
     fn seeds_met(&self, known: &Knowledge) -> SeedsMet {
-        // Which seed was which member cannot be told, because its name may no longer resolve.
-        let is_dismissed = |info: &NodeInfo| known.membership().dismissed().contains(&info.node);
-        if known.missing_members().next().is_some() && known.missing_members().all(is_dismissed) {
-            return SeedsMet::All;
+        if !self.are_seeds_outdated {
+            return self.configured_seeds_met(known);
         }
+        let members = known.saved_members().iter().map(|info| info.node);
+        let others = members.filter(|node| !known.membership().dismissed().contains(node));
+        let met = others.clone().filter(|&node| known.is_up(node));
+        SeedsMet::of(1 + met.count(), 1 + others.count())
+    }
+
+    fn configured_seeds_met(&self, known: &Knowledge) -> SeedsMet {
         let met = peer_addresses(known);
         self.seeds.met(known.info().peer, |seed| met.contains(&seed))
     }
@@ -165,20 +197,13 @@ impl Joiner {
 /// If no other node knows a ring either, the present nodes bootstrap a cluster together.
 fn bootstrap_if_first(
     others: &[NodeId],
-    follower: &mut RingFollower,
+    saved: Option<&Ring>,
     known: &Knowledge,
-) -> Result<Option<Change>, RingError> {
+) -> Result<Option<RingState>, RingError> {
     let infos = others.iter().map(|&node| known.members().current_info(node));
     let Some(others) = infos.collect::<Option<Vec<_>>>() else { return Ok(None) };
-    let saved = follower.former_ring();
     let bootstrap = Bootstrap { me: known.info(), others: &others, saved };
-    if !bootstrap.is_first() {
-        return Ok(None);
-    }
-    let owners = saved.into_iter().flat_map(Ring::nodes).map(|node| node.id);
-    let missing = owners.filter(|&node| !known.is_up(node)).collect();
-    follower.follow(bootstrap.rings(known.layout())?);
-    Ok(Some(Change::LeftBehind(missing)))
+    bootstrap.is_first().then(|| bootstrap.rings(known.layout())).transpose()
 }
 
 /// The peer addresses of all live nodes, this one included.

@@ -61,26 +61,23 @@ impl Leaver {
     ) -> Option<Change> {
         let scope = self.drain.requested_scope()?;
         self.since.get_or_insert(self.clock.now());
-        let outcome = match scope {
+        let next = match scope {
             HandOverScope::Drain if self.prefers_warm_file(state.known) => {
-                Some(self.outcome_alone())
+                Some(Change::EndHandOver(self.outcome_alone()))
             }
-            HandOverScope::Drain => self.drain_outcome(follower, coordinator, state),
-            HandOverScope::Stop => self.stop_outcome(state.known),
+            HandOverScope::Drain => {
+                self.drain_outcome(follower, coordinator, state).map(Change::EndHandOver)
+            }
+            HandOverScope::Stop => self.end_of_stop(state.known),
         };
-        let Some(outcome) = outcome else {
-            return Some(Change::Lifecycle(LifecycleInput::HandOver(scope)));
-        };
-        self.drain.end(outcome);
-        None
+        next.or(Some(Change::Lifecycle(LifecycleInput::HandOver(scope))))
     }
 
     /// Lets a node that has withdrawn stop at once. The others serve without it, so it has nothing to
     /// hand over.
-    pub(crate) fn advance_while_out(&self) {
-        if self.drain.requested_scope() == Some(HandOverScope::Stop) {
-            self.drain.end(DrainOutcome::Covered);
-        }
+    pub(crate) fn advance_while_out(&self) -> Option<Change> {
+        let is_stopping = self.drain.requested_scope() == Some(HandOverScope::Stop);
+        is_stopping.then_some(Change::EndHandOver(DrainOutcome::Covered))
     }
 
     /// The outcome if no other node can take over.
@@ -123,14 +120,15 @@ impl Leaver {
         others.all(|node| !stays(node, membership)).then(|| self.outcome_alone())
     }
 
-    /// The outcome of a requested stop, once the node may end. Without a warm file, it drains instead if
+    /// Ends a requested stop, once that is safe. Without a warm file, the node drains instead if
     /// some of its slots have no other owner that could keep their data.
-    fn stop_outcome(&self, known: &Knowledge) -> Option<DrainOutcome> {
+    fn end_of_stop(&self, known: &Knowledge) -> Option<Change> {
+        let end = |outcome| Some(Change::EndHandOver(outcome));
         let membership = known.membership();
-        let Some(rings) = known.rings() else { return Some(self.outcome_alone()) };
+        let Some(rings) = known.rings() else { return end(self.outcome_alone()) };
         // A node that served and joins again may have data that others lack.
         if !known.own().has_served() {
-            return Some(DrainOutcome::Covered);
+            return end(DrainOutcome::Covered);
         }
         // No other node relies on the copies of a joining node.
         let is_known = known.info().state == NodeState::Joining
@@ -141,10 +139,10 @@ impl Leaver {
         let StopRisk { impact, items, .. } = self.risks.stop_risk();
         let is_alone = !membership.live_others().into_iter().any(|node| stays(node, membership));
         if items == 0 && is_alone {
-            return Some(DrainOutcome::Empty);
+            return end(DrainOutcome::Empty);
         }
         if items == 0 || impact.is_covered() {
-            return Some(DrainOutcome::Covered);
+            return end(DrainOutcome::Covered);
         }
         // Nodes that restarted a moment ago still catch up, and others may come back soon.
         let now = self.clock.now();
@@ -158,10 +156,9 @@ impl Leaver {
         }
         // A drain into nodes that are full would evict their items, and they may be the next to stop.
         if is_alone || self.drain.keeps_memory() {
-            return Some(DrainOutcome::Alone);
+            return end(DrainOutcome::Alone);
         }
-        self.drain.begin(HandOverScope::Drain);
-        None
+        Some(Change::Drain)
     }
 }
 

@@ -19,7 +19,7 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Situation;
-use ringcached_ring::{Layout, NodeId, RingError};
+use ringcached_ring::{Layout, NodeId, Ring, RingError};
 use ringcached_telemetry::Clock;
 use ringcached_wire::NodeGeneration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,7 @@ pub(crate) struct Knowledge {
     membership: Membership,
     /// The members that the warm file names.
     saved_members: Vec<NodeInfo>,
+    saved_ring: Option<Ring>,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -61,7 +62,8 @@ impl Knowledge {
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
             own: OwnState::new(info, started),
-            saved_members: config.saved_members.clone(),
+            saved_members: config.saved_members.infos.clone(),
+            saved_ring: config.saved_ring.clone(),
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -197,12 +199,14 @@ impl Knowledge {
         self.rings().is_some_and(|rings| rings.is_on_read_ring(node))
     }
 
-    /// Whether this node stays an owner on these rings, but not of all slots that it owns now.
+    /// Whether this node stays an owner on these rings, but not of all slots that it owns now, or has
+    /// loaded from its warm file.
     pub(crate) fn loses_slots_by(&self, next: &RingState) -> bool {
-        let owned = |rings: &RingState| ClusterView::settled(rings.read_ring()).slots_of(self.me());
-        let kept = owned(next);
+        let owned = |ring: &Ring| ClusterView::settled(ring).slots_of(self.me());
+        let kept = owned(next.read_ring());
         let is_lost = |slot: &u32| kept.binary_search(slot).is_err();
-        next.had(self.me()) && self.rings().is_some_and(|rings| owned(rings).iter().any(is_lost))
+        let present = self.rings().map(RingState::read_ring).or(self.saved_ring.as_ref());
+        next.had(self.me()) && present.is_some_and(|ring| owned(ring).iter().any(is_lost))
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
@@ -219,7 +223,12 @@ impl Knowledge {
         known.or_else(|| self.saved_members.iter().find(|info| info.node == node))
     }
 
-    /// The members from before this node restarted that are not up.
+    /// The members from before this node restarted.
+    pub(crate) fn saved_members(&self) -> &[NodeInfo] {
+        &self.saved_members
+    }
+
+    /// Those of them that are not up.
     pub(crate) fn missing_members(&self) -> impl Iterator<Item = &NodeInfo> {
         self.saved_members.iter().filter(|info| !self.is_up(info.node))
     }
@@ -237,12 +246,12 @@ impl Knowledge {
         self.rings().is_none_or(|rings| rings.is_majority(is_seen))
     }
 
-    /// Whether more than half of the owners are silent, so that it is probably this node that is cut off.
-    pub(crate) fn is_outnumbered(&self) -> bool {
+    /// Whether at least half of the owners are silent, so that it may be this node that is cut off.
+    pub(crate) fn has_lost_half(&self) -> bool {
         let owners = self.rings().map_or(&[][..], RingState::read_nodes);
         let is_silent =
             |node| self.situation(false).is_silent(node, self.detection_time, self.clock.now());
-        Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_more_than_half()
+        Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_at_least_half()
     }
 
     /// The coordinator, as far as this node knows.

@@ -90,8 +90,10 @@ impl Reconciler {
             self.report_lost_slots(out);
         }
         for (node, cause) in lost {
-            if cause == Cause::NoAnswer && self.known.is_outnumbered() {
-                // Most have come from the other side, which would lose their keys at the heal.
+            let may_still_run = !matches!(cause, Cause::Itself | Cause::ProcessEnded);
+            if may_still_run && self.known.has_lost_half() {
+                // Many have come from the other side, which retries them. If both sides journaled
+                // their keys, they would miss after the heal.
                 ringcached_replication::fail_waiting_writes(&self.peers, node);
             }
             self.takeover.cut_off(node);

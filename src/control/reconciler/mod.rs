@@ -16,7 +16,7 @@ mod view_publisher;
 use crate::change::{Change, NextPhase};
 use crate::config::ControllerConfig;
 use crate::configuration::NodeConfiguration;
-use crate::draining::DrainHandle;
+use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::failover::Takeover;
 use crate::knowledge::Knowledge;
@@ -164,6 +164,8 @@ impl Reconciler {
         match change {
             Change::Lifecycle(input) => self.transition(input, out)?,
             Change::Fitness(fitness) => self.announce_fitness(fitness, out)?,
+            Change::Drain => self.drain.begin(HandOverScope::Drain),
+            Change::EndHandOver(outcome) => self.drain.end(outcome),
             Change::RepeatJoin => self.known.own_mut().repeat_join_announce(self.clock.now(), out),
             Change::ForgetSyncs => {
                 if let Some(join) = self.known.own_mut().join_mut() {
@@ -284,7 +286,7 @@ impl Reconciler {
         }
         let ring_before = self.known.ring_fingerprint();
         // The others have gone on by another ring, so nobody has taken over what this node loses by it.
-        let has_leftovers = has_missed_phases
+        let has_leftovers = (has_missed_phases || ring_before == 0)
             && self.known.has_own_items()
             && self.known.loses_slots_by(applied.rings());
         self.transfers.prepare_for(applied.rings(), &self.known);

@@ -7,6 +7,7 @@
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
 //! | … | chunks of the floors of flushed prefixes |
+//! | … | a chunk for each member, and one if they replace the seeds |
 //! | … | chunks of the ring |
 //! | … | chunks of the encoded epochs |
 //! | … | chunks of the outbox for remotes |
@@ -57,6 +58,7 @@ pub(super) const OUTBOX: u32 = u32::MAX - 3;
 pub(super) const REMOVALS: u32 = u32::MAX - 4;
 pub(super) const RING: u32 = u32::MAX - 5;
 pub(super) const MEMBER: u32 = u32::MAX - 6;
+pub(super) const OUTDATED_SEEDS: u32 = u32::MAX - 7;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;

@@ -21,8 +21,9 @@ use crate::server::cluster_config::ClusterConfig;
 use draft::{DraftFile, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
-use ringcached_cluster::{ClusterView, NodeInfo, NodeState};
+use ringcached_cluster::{ClusterView, NodeState};
 use ringcached_connections::{Stop, Stopper};
+use ringcached_control::SavedMembers;
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::epochs::EpochReport;
 use ringcached_replication::ReplicationParts;
@@ -58,7 +59,7 @@ pub(crate) struct WarmRestart {
 pub(crate) struct SavedClusterState {
     /// The ring by which it had its items.
     pub(crate) ring: Option<Ring>,
-    pub(crate) members: Vec<NodeInfo>,
+    pub(crate) members: SavedMembers,
     pub(crate) epochs: Option<EpochReport>,
 }
 

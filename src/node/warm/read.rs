@@ -4,8 +4,8 @@
 use super::SavedClusterState;
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
-    FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, PREFIX_FLOORS, REMOVALS, RING,
-    ReadError, WARM_CHUNK_BYTES, forgotten, item,
+    FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS,
+    REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, forgotten, item,
 };
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
@@ -210,10 +210,13 @@ impl<'a, R: Read> Reading<'a, R> {
             REMOVALS => self.read_in.removals.extend(mem::take(&mut body)),
             RING if self.ring.len() > RING_BYTES_MAX => return None,
             RING => self.ring.extend(mem::take(&mut body)),
-            MEMBER if self.read_in.cluster.members.len() >= NODES_MAX => return None,
+            MEMBER if self.read_in.cluster.members.infos.len() >= NODES_MAX => return None,
             MEMBER => {
                 let info = ringcached_wire::decode_info(mem::take(&mut body)).ok()?;
-                self.read_in.cluster.members.push(info);
+                self.read_in.cluster.members.infos.push(info);
+            }
+            OUTDATED_SEEDS => {
+                self.read_in.cluster.members.replace_seeds = mem::take(&mut body) == [1];
             }
             EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {

@@ -3,6 +3,7 @@
 use super::format::{ChecksumSeeds, ChunkHead, FileHeader, FileOrigin, HEADER_BYTES};
 use super::read::{Requirements, read};
 use super::write::{WarmContents, write};
+use ringcached_control::SavedMembers;
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Exporter;
 use ringcached_recovery::epochs::EpochReport;
@@ -39,8 +40,8 @@ pub fn write_warm_file(
     let floor = store.flushes().flush_floor(now);
     let header = FileHeader { origin, written: now, floor, flush_at: None };
     let exporter = &Exporter::of_new_values();
-    let contents =
-        WarmContents { store, exporter, outbox, ring, members: &[], epochs, removals: &[] };
+    let members = &SavedMembers::default();
+    let contents = WarmContents { store, exporter, outbox, ring, members, epochs, removals: &[] };
     let mut file = Vec::new();
     // Writing to memory does not fail.
     let _ = write(contents, &header, now, now, |_| true, || false, &mut file);

@@ -6,6 +6,7 @@ use crate::warm::format::WARM_CHUNK_BYTES;
 use crate::warm::read::WARM_PIECE_BYTES;
 use ringcached_cluster::ClusterView;
 use ringcached_connections::Stopper;
+use ringcached_control::SavedMembers;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Version,
@@ -19,6 +20,8 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use tempfile::TempDir;
+
+static NO_MEMBERS: SavedMembers = SavedMembers { infos: Vec::new(), replace_seeds: false };
 
 const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_000);
 const SEED: u64 = 11;
@@ -122,7 +125,7 @@ fn only(store: &Store) -> WarmContents<'_> {
         exporter: &NEW_VALUES,
         outbox: None,
         ring: None,
-        members: &[],
+        members: &NO_MEMBERS,
         epochs: None,
         removals: &[],
     }
@@ -212,7 +215,7 @@ fn the_bytes_of_a_warm_file_never_change() {
         exporter: &NEW_VALUES,
         outbox: Some(&outbox),
         ring: Some(&ring),
-        members: &[],
+        members: &NO_MEMBERS,
         epochs: Some(&epochs),
         removals: b"keys",
     };
@@ -226,7 +229,11 @@ fn the_bytes_of_a_warm_file_never_change() {
     assert_eq!((read_in.items, read_in.outbox), (1, Some(outbox)));
     assert_eq!(
         read_in.cluster,
-        SavedClusterState { ring: Some(ring), members: Vec::new(), epochs: Some(epochs) }
+        SavedClusterState {
+            ring: Some(ring),
+            members: SavedMembers::default(),
+            epochs: Some(epochs)
+        }
     );
     assert_eq!(read_in.removals, b"keys");
     assert_eq!(all(&after, NOW), all(&before, NOW));
@@ -234,7 +241,8 @@ fn the_bytes_of_a_warm_file_never_change() {
 
 #[test]
 fn the_members_are_kept() {
-    let members = [1, 2].map(|node| ringcached_replication::testing::info(NodeId(node)));
+    let infos = [1, 2].map(|node| ringcached_replication::testing::info(NodeId(node)));
+    let members = SavedMembers { infos: infos.into(), replace_seeds: true };
     let store = empty();
     let origin = FileOrigin { cluster: Some(7), node: Some(NodeId(8)) };
     let header = FileHeader { origin, written: NOW, floor: Version::ZERO, flush_at: None };

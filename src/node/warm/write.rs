@@ -2,9 +2,9 @@
 
 use super::format::{
     ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, MEMBER, NAMESPACES,
-    OUTBOX, PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
+    OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
 };
-use ringcached_cluster::NodeInfo;
+use ringcached_control::SavedMembers;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_recovery::Exporter;
 use ringcached_recovery::epochs::EpochReport;
@@ -21,7 +21,7 @@ pub(crate) struct WarmContents<'a> {
     pub(crate) exporter: &'a Exporter<'a>,
     pub(crate) outbox: Option<&'a SavedOutbox>,
     pub(crate) ring: Option<&'a Ring>,
-    pub(crate) members: &'a [NodeInfo],
+    pub(crate) members: &'a SavedMembers,
     pub(crate) epochs: Option<&'a EpochReport>,
     /// The encoded pending removals.
     pub(crate) removals: &'a [u8],
@@ -96,8 +96,11 @@ pub(super) fn write(
     if header.origin.cluster.is_some() {
         writing.prefix_floors(store)?;
     }
-    for info in members.iter().filter_map(|info| ringcached_wire::encode_info(info).ok()) {
+    for info in members.infos.iter().filter_map(|info| ringcached_wire::encode_info(info).ok()) {
         writing.chunk_of(MEMBER, &[&info])?;
+    }
+    if members.replace_seeds {
+        writing.chunk_of(OUTDATED_SEEDS, &[&[1]])?;
     }
     let ring = ring.map(Ring::to_bytes).unwrap_or_default();
     let epochs = epochs.map(ringcached_recovery::epochs::encode_epochs).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The content of a node's store, kept over a restart as in a warm file.
 
 use crate::harness::world::World;
-use ringcached_cluster::NodeInfo;
+use ringcached_control::SavedMembers;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, Meta, ReplicatedBody, ReplicatedItem, Timestamp, Version,
@@ -24,7 +24,7 @@ pub(crate) struct Snapshot {
     forgotten: Vec<Version>,
     namespaces: Option<Box<NamespaceTable>>,
     ring: Option<Ring>,
-    members: Vec<NodeInfo>,
+    members: SavedMembers,
     epochs: Option<Vec<u8>>,
     outbox: Option<Vec<u8>>,
     removals: Vec<u8>,
@@ -94,7 +94,7 @@ impl Snapshot {
         self.ring.clone()
     }
 
-    pub(crate) fn members(&self) -> Vec<NodeInfo> {
+    pub(crate) fn members(&self) -> SavedMembers {
         self.members.clone()
     }
 

@@ -94,6 +94,25 @@ fn a_minority_begins_the_cluster_again_once_its_other_seeds_are_dismissed() {
 
 #[test]
 #[ignore = "full suite"]
+fn dismissed_seeds_are_not_awaited_after_a_restart() {
+    let mut world = cluster(4);
+    (2..5).for_each(|node| world.kill(node));
+    advance(&mut world, 8000);
+    dismiss(&mut world, &[2, 3, 4]);
+    for _ in 0..2 {
+        (0..2).for_each(|node| world.stop_warm(node));
+        wait_until(&mut world, "the stop", |world| (0..2).all(|node| !world.is_up(node)));
+        world.start_warm(0);
+        advance(&mut world, 10_000);
+        assert_eq!(awaited_by(&world, 0), ["node-1"]);
+        world.start_warm(1);
+        advance(&mut world, 10_000);
+        assert_eq!(hits(&mut world, 1), KEYS);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
 fn the_keys_of_dismissed_nodes_get_new_owners_at_once() {
     let mut world = cluster(4);
     (2..5).for_each(|node| world.kill(node));

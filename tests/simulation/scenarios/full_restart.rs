@@ -210,9 +210,9 @@ fn nodes_may_stop_in_any_phase_of_a_drain() {
     assert_nothing_lost(in_each_phase(Activity::Drain));
 }
 
-/// Fills five nodes, stops them one after another, and starts them again. Returns the keys that have hit
-/// before, and those that hit afterwards.
-fn hits_around_a_slow_stop(seed: u64, pause_ms: u64) -> [Vec<usize>; 2] {
+/// Fills five nodes, stops them one after another, and starts them again, the last one `late_ms` after the
+/// others. Returns the keys that have hit before, and those that hit afterwards.
+fn hits_around_a_slow_stop(seed: u64, pause_ms: u64, late_ms: u64) -> [Vec<usize>; 2] {
     const FILLER_KEYS: usize = 1200;
     let hits = |world: &mut World| {
         let requests = (0..FILLER_KEYS).map(|key| format!("mg {key} u\r\n")).collect::<Vec<_>>();
@@ -220,7 +220,7 @@ fn hits_around_a_slow_stop(seed: u64, pause_ms: u64) -> [Vec<usize>; 2] {
         (0..).zip(answer.lines()).filter(|&(_, line)| line == "HD").map(|(key, _)| key).collect()
     };
     let plan =
-        Plan { nodes: MEMBERS, conditions: Conditions::Full, grace_ms: 5000, ..Plan::DEFAULT };
+        Plan { nodes: MEMBERS, conditions: Conditions::Full, grace_ms: 15_000, ..Plan::DEFAULT };
     let mut world = World::new(seed, &plan);
     wait_until_settled(&mut world, seed, "at the start");
     for key in 0..FILLER_KEYS {
@@ -235,22 +235,22 @@ fn hits_around_a_slow_stop(seed: u64, pause_ms: u64) -> [Vec<usize>; 2] {
         advance(&mut world, pause_ms);
     }
     shuffle(&mut world, &mut nodes);
-    for node in nodes {
-        world.start_warm(node);
-    }
+    nodes[1..].iter().for_each(|&node| world.start_warm(node));
+    advance(&mut world, late_ms);
+    world.start_warm(nodes[0]);
     wait_until_settled(&mut world, seed, "after the restart");
     [before, hits(&mut world)]
 }
 
-fn assert_a_slow_stop_loses_nothing(seed: u64, pause_ms: u64) {
-    let [before, after] = hits_around_a_slow_stop(seed, pause_ms);
+fn assert_a_slow_stop_loses_nothing(seed: u64, pause_ms: u64, late_ms: u64) {
+    let [before, after] = hits_around_a_slow_stop(seed, pause_ms, late_ms);
     let lost = before.iter().filter(|key| !after.contains(key)).count();
     assert!(before.len() > 1000 && lost == 0, "{lost} of {} are lost", before.len());
 }
 
 #[test]
 fn full_nodes_may_stop_one_after_another() {
-    assert_a_slow_stop_loses_nothing(0, 500);
+    assert_a_slow_stop_loses_nothing(0, 500, 0);
 }
 
 /// The longest pause outlasts the grace period, and all of them together outlast the journals.
@@ -258,8 +258,38 @@ fn full_nodes_may_stop_one_after_another() {
 #[ignore = "full suite"]
 fn full_nodes_may_stop_at_any_pace() {
     for (seed, pause_ms) in (crate::seeds().start..).zip([0, 3000, 20_000, 200_000]) {
-        assert_a_slow_stop_loses_nothing(seed, pause_ms);
+        assert_a_slow_stop_loses_nothing(seed, pause_ms, 0);
     }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_full_node_may_start_long_after_the_others() {
+    for seed in (crate::seeds().start..).take(5) {
+        assert_a_slow_stop_loses_nothing(seed, 500, 12_000);
+    }
+}
+
+/// It has gone on alone, so its ring is not the one with which the others begin again.
+#[test]
+#[ignore = "full suite"]
+fn a_late_node_passes_on_what_was_written_after_the_others_had_stopped() {
+    let mut world = World::new(0, &Plan { nodes: MEMBERS, grace_ms: 15_000, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 0, "at the start");
+    let set: fn(usize) -> String = |key| format!("ms {key} 0\r\n\r\n");
+    ask_for_each_key(&mut world, 0, |key| format!("ms old-{key} 0\r\n\r\n"));
+    (1..MEMBERS).for_each(|node| world.stop_warm(node));
+    advance(&mut world, 5000);
+    ask_for_each_key(&mut world, 0, set);
+    advance(&mut world, 20_000);
+    assert_eq!(ask_for_each_key(&mut world, 0, set), KEYS);
+    world.stop_warm(0);
+    wait_until(&mut world, "the stop", |world| !world.is_up(0));
+    (1..MEMBERS).for_each(|node| world.start_warm(node));
+    advance(&mut world, 8000);
+    world.start_warm(0);
+    wait_until_settled(&mut world, 0, "after the restart");
+    assert_eq!(ask_for_each_key(&mut world, 1, |key| format!("mg {key}\r\n")), KEYS);
 }
 
 #[test]

@@ -167,3 +167,16 @@ fn removing_one_absent_node_takes_no_slot_from_another() {
 fn a_side_passes_on_the_writes_that_it_has_moved() {
     assert_eq!(play(&Schedule::random(897)), [].into());
 }
+
+/// Both owners have a write when the cluster splits in half, and the replica's side retries it.
+#[test]
+#[ignore = "full suite"]
+fn a_write_that_is_in_flight_as_two_halves_part_is_not_lost() {
+    assert_eq!(play(&Schedule::random(638).with_applications()), [].into());
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_has_just_started_does_not_miss_the_write_quorum() {
+    assert_eq!(play(&Schedule::random(937).with_applications()), [].into());
+}

@@ -24,6 +24,7 @@ use ringcached_calls::Peers;
 use ringcached_cluster::{
     ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
 };
+use ringcached_control::SavedMembers;
 use ringcached_control::{
     ControlEffect, Controller, ControllerConfig, NodeConfiguration, TickPace,
 };
@@ -706,7 +707,7 @@ fn controller_config(
     settings: &Settings,
     seed_search: &SeedSearch,
     saved_ring: Option<Ring>,
-    saved_members: Vec<NodeInfo>,
+    saved_members: SavedMembers,
 ) -> ControllerConfig {
     ControllerConfig {
         layout: config.layout(),
