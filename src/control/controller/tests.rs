@@ -273,7 +273,8 @@ fn only_a_shutdown_in_a_minority_prefers_the_warm_file_to_a_drain() {
         reconciler.apply([Change::Phase(phase.into())], out).unwrap();
         drain.set_keeps_memory();
         begin(drain, HandOverScope::Drain);
-        leaver.advance(follower, coordinator, reconciler.state());
+        let change = leaver.advance(follower, coordinator, reconciler.state());
+        reconciler.apply(change, out).unwrap();
         drain.outcome()
     };
     assert_eq!(outcome(5, DrainHandle::begin_shutdown), Some(DrainOutcome::Empty));
