@@ -10,7 +10,9 @@ use ringcached_cluster::{
     Seeds,
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
-use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope};
+use ringcached_control::{
+    ControlEffect, Controller, ControllerConfig, DiscoveryScope, SavedMembers,
+};
 use ringcached_frontend::Session;
 use ringcached_gossip::GossipConfig;
 use ringcached_links::Link;
@@ -222,7 +224,7 @@ impl Node {
         let config = ControllerConfig {
             layout,
             saved_ring: None,
-            saved_members: Vec::new(),
+            saved_members: SavedMembers::default(),
             grace: Duration::from_secs(60),
             seeds: Seeds {
                 addresses: (0..NODES).map(address).collect(),
