@@ -5,6 +5,7 @@
 
 mod clock;
 mod descriptors;
+mod files;
 mod host_names;
 mod machine;
 mod memory;
@@ -14,6 +15,7 @@ mod usage;
 
 pub use clock::since_boot;
 pub use descriptors::{receive_descriptors, send_descriptors};
+pub use files::{allocate_file, bypass_page_cache};
 pub use host_names::{host_name, load_no_resolver_libraries};
 pub use machine::{machine_ids, memory_available};
 pub use memory::{PageAdvice, advise, aligned, map_blocks_from};

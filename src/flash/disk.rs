@@ -1,0 +1,70 @@
+//! What the log needs of a disk, and the buffers that direct I/O asks for.
+
+use crate::CHECKSUM_BYTES;
+use std::io;
+
+/// Every read and write begins and ends at a multiple of this, on the disk and in memory.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+
+/// The most bytes of one read or write. Longer ones are no faster, and keep others waiting.
+pub(crate) const IO_BYTES_MAX: usize = 512 << 10;
+
+/// Bytes at offsets. Any call may fail, take long or never return, and a read may return anything.
+pub trait Disk: Send + Sync {
+    /// Fills `blocks` from this offset.
+    ///
+    /// # Errors
+    /// If they could not all be read.
+    fn read_at(&self, blocks: &mut [u8], offset: u64) -> io::Result<()>;
+
+    /// Writes `blocks` to this offset.
+    ///
+    /// # Errors
+    /// If they could not all be written.
+    fn write_at(&self, blocks: &[u8], offset: u64) -> io::Result<()>;
+}
+
+/// The memory through which one thread reads or writes.
+#[derive(Debug, Default)]
+pub struct BlockBuffer(Vec<u8>);
+
+impl BlockBuffer {
+    /// Aligned memory of this length, with arbitrary contents.
+    pub(crate) fn blocks(&mut self, len: usize) -> &mut [u8] {
+        if self.0.len() < len + BLOCK_BYTES {
+            self.0 = vec![0; len.next_power_of_two() + BLOCK_BYTES];
+        }
+        let address = self.0.as_ptr().addr();
+        &mut self.0[address.next_multiple_of(BLOCK_BYTES) - address..][..len]
+    }
+
+    /// Reads the value that follows its checksum at this offset, and returns the checksum.
+    pub(crate) fn read_entry(
+        &mut self,
+        disk: &dyn Disk,
+        offset: u64,
+        value: &mut [u8],
+    ) -> io::Result<u64> {
+        let mut checksum = [0; CHECKSUM_BYTES];
+        let value_offset = offset + CHECKSUM_BYTES as u64;
+        let end = (value_offset + value.len() as u64).next_multiple_of(BLOCK_BYTES as u64);
+        for at in (offset - offset % BLOCK_BYTES as u64..end).step_by(IO_BYTES_MAX) {
+            let blocks = self.blocks(IO_BYTES_MAX.min((end - at) as usize));
+            disk.read_at(blocks, at)?;
+            copy_overlap(blocks, at, &mut checksum, offset);
+            copy_overlap(blocks, at, value, value_offset);
+        }
+        Ok(u64::from_le_bytes(checksum))
+    }
+}
+
+/// Copies the bytes that two pieces of the log have in common. Each comes with its position.
+pub(crate) fn copy_overlap(from: &[u8], from_at: u64, to: &mut [u8], to_at: u64) {
+    let start = from_at.max(to_at);
+    let end = (from_at + from.len() as u64).min(to_at + to.len() as u64);
+    if start < end {
+        let len = (end - start) as usize;
+        to[(start - to_at) as usize..][..len]
+            .copy_from_slice(&from[(start - from_at) as usize..][..len]);
+    }
+}

@@ -1,0 +1,87 @@
+//! Remembers what has gone wrong with a disk, for operators. No decision depends on it.
+
+use crate::TICKS_PER_S;
+use std::collections::BTreeMap;
+use std::{fmt, io};
+
+/// A fault is reported for this long, so that an operator or a scrape sees even a single one.
+const REPORTED_TICKS: u64 = 60 * TICKS_PER_S;
+
+/// What a disk can do wrong, from the least to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskFault {
+    /// Reads have taken long, or values were evicted because it could not take them in time.
+    Slow,
+    /// It has returned other bytes than were written.
+    Corrupt,
+    /// It has returned an error.
+    Failing,
+    /// It has no room for a write.
+    Full,
+    /// It has not answered for a second.
+    Hung,
+    /// The file was removed, replaced or cut short.
+    Vanished,
+}
+
+impl DiskFault {
+    /// All faults, from the least to the worst.
+    pub const ALL: [Self; 6] =
+        [Self::Slow, Self::Corrupt, Self::Failing, Self::Full, Self::Hung, Self::Vanished];
+
+    /// The word for it in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Slow => "slow",
+            Self::Corrupt => "corrupt",
+            Self::Failing => "failing",
+            Self::Full => "full",
+            Self::Hung => "hung",
+            Self::Vanished => "vanished",
+        }
+    }
+}
+
+/// A fault, with the system's words for it if there are any.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiskTrouble {
+    /// What has happened.
+    pub fault: DiskFault,
+    /// The last error of this kind.
+    pub error: Option<String>,
+}
+
+impl fmt::Display for DiskTrouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.fault {
+            DiskFault::Slow => "the disk is too slow",
+            DiskFault::Corrupt => "the disk returns corrupt data",
+            DiskFault::Failing => "the disk returns errors",
+            DiskFault::Full => "the disk is full",
+            DiskFault::Hung => "the disk doesn't answer",
+            DiskFault::Vanished => "the file was removed or cut short",
+        })?;
+        self.error.iter().try_for_each(|error| write!(f, ": {error}"))
+    }
+}
+
+/// When each fault was last seen, and its error.
+#[derive(Debug, Default)]
+pub(crate) struct DiskHealth(BTreeMap<DiskFault, (u64, Option<String>)>);
+
+impl DiskHealth {
+    pub(crate) fn record(&mut self, fault: DiskFault, error: Option<&io::Error>, tick: u64) {
+        self.0.insert(fault, (tick, error.map(io::Error::to_string)));
+    }
+
+    /// A disk that has hung and answers again counts as slow.
+    pub(crate) fn trouble(&self, tick: u64, is_hung: bool) -> Option<DiskTrouble> {
+        let recent = self.0.iter().filter(|(_, (seen, _))| tick < seen + REPORTED_TICKS);
+        let troubles = recent.map(|(&fault, (_, error))| DiskTrouble {
+            fault: if fault == DiskFault::Hung && !is_hung { DiskFault::Slow } else { fault },
+            error: error.clone(),
+        });
+        troubles.max_by_key(|trouble| trouble.fault)
+    }
+}
