@@ -63,9 +63,9 @@ pub struct LoadPlan {
     /// The keys and their values.
     pub data: Data,
     /// When the measurement ends.
-    pub extent: Extent,
+    pub extent: RunLength,
     /// Minimum extent of the warm-up, which sends the same requests without counting them.
-    pub warm_up: Extent,
+    pub warm_up: RunLength,
     /// Whether to write every key once before the warm-up.
     pub preload: bool,
     /// Whether to compare values, or only the shape of answers.
@@ -134,14 +134,14 @@ pub struct Data {
 
 /// When a run or its warm-up ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum RunLength {
     /// After this time.
     Duration(Duration),
     /// After this number of requests.
     Requests(u64),
 }
 
-impl Extent {
+impl RunLength {
     fn is_nothing(self) -> bool {
         matches!(self, Self::Duration(Duration::ZERO) | Self::Requests(0))
     }
@@ -284,8 +284,8 @@ fn sample() -> LoadPlan {
             value_bytes: 100..=100,
             ttl_s: 0,
         },
-        extent: Extent::Requests(1000),
-        warm_up: Extent::Requests(0),
+        extent: RunLength::Requests(1000),
+        warm_up: RunLength::Requests(0),
         preload: false,
         scrutiny: Scrutiny::Values,
         seed: 0,

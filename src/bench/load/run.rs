@@ -7,7 +7,7 @@ use super::process::{Processes, own_cpu_ns};
 use super::report::{Report, Servers};
 use super::tally::LoadStats;
 use super::worker::{LoadJob, RunSignals, Work, work};
-use super::{Extent, LoadError, LoadPlan};
+use super::{LoadError, LoadPlan, RunLength};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
@@ -134,14 +134,14 @@ impl WorkerPool {
         // Short intervals only for request counts: the worker threads update a counter and wake
         // nobody.
         let poll_interval = match extent {
-            Extent::Requests(_) => COUNT_CHECK_INTERVAL,
-            Extent::Duration(_) => PROGRESS_INTERVAL,
+            RunLength::Requests(_) => COUNT_CHECK_INTERVAL,
+            RunLength::Duration(_) => PROGRESS_INTERVAL,
         };
         let mut part = 0.0;
         while !extent.is_nothing() && part < 1.0 && self.running > 0 {
             let left = match extent {
-                Extent::Duration(whole) => whole.saturating_sub(start.elapsed()),
-                Extent::Requests(_) => poll_interval,
+                RunLength::Duration(whole) => whole.saturating_sub(start.elapsed()),
+                RunLength::Requests(_) => poll_interval,
             };
             self.wait(Some(Instant::now() + left.min(poll_interval)), |_| ())?;
             let answered = self.job.signals.answered();
@@ -163,8 +163,8 @@ impl WorkerPool {
         let warmed = self.job.signals.answered();
         self.job.signals.count();
         let end = match load.extent {
-            Extent::Duration(duration) => Some(start + duration),
-            Extent::Requests(_) => None,
+            RunLength::Duration(duration) => Some(start + duration),
+            RunLength::Requests(_) => None,
         };
         self.wait(end, |answered| {
             let answered = answered.saturating_sub(warmed);

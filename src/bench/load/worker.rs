@@ -9,7 +9,7 @@ use super::pace::SendSchedule;
 use super::session::{BatchContext, LoadConnection};
 use super::tally::LoadStats;
 use super::traffic::RequestStream;
-use super::{Extent, LoadError, LoadPlan};
+use super::{LoadError, LoadPlan, RunLength};
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -158,8 +158,8 @@ impl WorkerConnection {
                     .rate
                     .map(|rate| SendSchedule::new(Instant::now(), rate, number, connections)),
                 left: match load.extent {
-                    Extent::Requests(all) => Some(own_part(all)),
-                    Extent::Duration(_) => None,
+                    RunLength::Requests(all) => Some(own_part(all)),
+                    RunLength::Duration(_) => None,
                 },
                 counts: false,
             },

@@ -3,8 +3,8 @@
 use crate::Distribution;
 use crate::cli::load::CliError;
 use crate::load::{
-    Address, Data, Extent, LOAD_VALUE_BYTES_MAX, LoadPlan, LoadProtocol, Mix, NodeChoice, Scrutiny,
-    Wait,
+    Address, Data, LOAD_VALUE_BYTES_MAX, LoadPlan, LoadProtocol, Mix, NodeChoice, RunLength,
+    Scrutiny, Wait,
 };
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_terminal::check::Check;
@@ -99,7 +99,7 @@ pub(crate) struct LoadArgs {
     /// Warm-up before the measurement: a duration or a number of requests
     /// [default: 2s, or none with --requests]
     #[arg(long, value_name = "TIME|N", value_parser = extent)]
-    warm_up: Option<Extent>,
+    warm_up: Option<RunLength>,
     /// Write every key once before the warm-up
     #[arg(long)]
     preload: bool,
@@ -136,10 +136,10 @@ const WARM_UP: Duration = Duration::from_secs(2);
 
 impl LoadArgs {
     pub(super) fn load(&self) -> Result<LoadPlan, CliError> {
-        let extent = self.requests.map_or(Extent::Duration(self.duration), Extent::Requests);
+        let extent = self.requests.map_or(RunLength::Duration(self.duration), RunLength::Requests);
         let warm_up = match extent {
-            Extent::Duration(_) => Extent::Duration(WARM_UP),
-            Extent::Requests(_) => Extent::Requests(0),
+            RunLength::Duration(_) => RunLength::Duration(WARM_UP),
+            RunLength::Requests(_) => RunLength::Requests(0),
         };
         Ok(LoadPlan {
             server: self.server.clone(),
@@ -192,10 +192,10 @@ fn half_of_the_processors() -> usize {
     std::thread::available_parallelism().map_or(1, |count| (count.get() / 2).max(1))
 }
 
-fn extent(text: &str) -> Result<Extent, String> {
-    let count = units::count(text).map(Extent::Requests);
+fn extent(text: &str) -> Result<RunLength, String> {
+    let count = units::count(text).map(RunLength::Requests);
     // `5m` means minutes; five million is written `5M`.
-    let extent = units::duration(text).map(Extent::Duration).or(count);
+    let extent = units::duration(text).map(RunLength::Duration).or(count);
     extent.map_err(|_| format!("`{text}` is neither a time such as 2s nor a count such as 5M"))
 }
 
@@ -263,9 +263,9 @@ mod tests {
 
     #[test]
     fn extents_are_times_or_counts() {
-        assert_eq!(extent("2s"), Ok(Extent::Duration(WARM_UP)));
-        assert_eq!(extent("2m"), Ok(Extent::Duration(60 * WARM_UP)));
-        assert_eq!(extent("2M"), Ok(Extent::Requests(2_000_000)));
+        assert_eq!(extent("2s"), Ok(RunLength::Duration(WARM_UP)));
+        assert_eq!(extent("2m"), Ok(RunLength::Duration(60 * WARM_UP)));
+        assert_eq!(extent("2M"), Ok(RunLength::Requests(2_000_000)));
         assert!(extent("2x").is_err() && extent("").is_err());
     }
 
