@@ -21,6 +21,7 @@ fn store(memory: u64) -> Store {
         node: 1,
         evicts: true,
         threads: 2,
+        flash: None,
     };
     Store::new(&config, NOW)
 }

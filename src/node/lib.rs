@@ -25,6 +25,7 @@ pub use local_reads::LocalReads;
 pub use relay::Relay;
 pub use server::bind::PORTS_TRIED;
 pub use server::cluster_config::ClusterConfig;
+pub use server::flash::FlashConfig;
 pub use server::hand_over::RunningHandOver;
 pub use server::panel::{NodeStatus, NotReady};
 pub use server::{
@@ -43,9 +44,11 @@ pub use ringcached_access::{
 pub use ringcached_control::{
     ClusterOptions, DiscoveryScope, DrainHandle, DrainOutcome, HandOverScope, StopRisk,
 };
+pub use ringcached_flash::FLASH_BYTES_MIN;
 pub use ringcached_frontend::{Binding, CREDENTIALS_BYTES_MAX, MEMORY_BYTES_MAX, VERSION};
 pub use ringcached_remotes::{InvalidateOn, QUEUE_BYTES, Remote, RemoteKind, RemotesConfig};
 pub use ringcached_replication::{BULK_TURN_ROOM_BYTES, TransferLimit, Transfers};
+pub use ringcached_store::FlashPolicy;
 pub use ringcached_telemetry::{Log, LogFormat};
 
 /// What the simulation, the fuzzers and the benchmarks need to drive a node without sockets or threads.

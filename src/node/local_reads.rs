@@ -35,7 +35,7 @@ impl LocalReads {
     }
 
     /// Breaks with the value of an item, or with none if there is no item. Continues if the read has
-    /// to be a request: another node may be the primary, or the reader may have to recache the
+    /// to be a request: another node may be the primary, the value may be on flash, or the reader may have to recache the
     /// value. That is so too if the item expires in less than `recache_s` seconds.
     ///
     /// The node is the primary before and after it looks at the item, by one and the same view. So
@@ -55,7 +55,8 @@ impl LocalReads {
         let found = store.read(key, now, ReadMode::Counted, |found| {
             let meta = found.meta();
             let is_fresh = meta.recache == RecacheState::default();
-            (is_fresh && reads_only(&get, Some(&meta), now)).then(|| value(found))
+            (is_fresh && !found.is_on_flash() && reads_only(&get, Some(&meta), now))
+                .then(|| value(found))
         });
         let is_still_primary = self.view.is_still_current(&view) && is_primary(self.clock.now());
         // A miss becomes a request for the right to recache, which counts it.

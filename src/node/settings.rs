@@ -1,5 +1,6 @@
 //! The settings that a node was started with, as far as clients can see them.
 
+use crate::server::flash::FlashConfig;
 use ringcached_access::{RequestsPerS, Users};
 use ringcached_cluster::ReadFrom;
 use ringcached_connections::OverLimit;
@@ -45,6 +46,8 @@ pub struct Settings {
     pub unix_mask: u32,
     /// The memory limit at the start, in bytes.
     pub memory_bytes: u64,
+    /// The file for the values that memory has no room for.
+    pub flash: Option<FlashConfig>,
     /// The most connections at a time.
     pub connections_max: usize,
     /// The number of worker threads.
@@ -129,6 +132,7 @@ impl Default for Settings {
             unix_socket: None,
             unix_mask: 0o700,
             memory_bytes: 64 << 20,
+            flash: None,
             connections_max: 1024,
             threads: 4,
             item_bytes_max: 1 << 20,

@@ -59,6 +59,7 @@ pub use repair::transfers::{
 pub use router::{Router, SharedView};
 pub use wiring::{ReplicationConfig, ReplicationParts};
 pub use worker::accounting::{Accounting, Dialect};
-pub use worker::executor::{ExecutedRequest, Executor, NotPrimary};
+pub use worker::executor::{ExecutedRequest, Executor, NotExecuted};
+pub use worker::flash_wait::FlashWait;
 pub use worker::replies::{PendingReplies, ReplyBuilder};
 pub use worker::{BatchGuard, Worker};

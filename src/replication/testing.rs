@@ -63,6 +63,7 @@ pub fn store_and_view(nodes: &[NodeId]) -> (Store, SharedView) {
         node: 1,
         evicts: true,
         threads: 1,
+        flash: None,
     };
     let store = Store::new(&config, Timestamp::from_unix_ms(START_MS));
     store.replica().keep_tombstones();

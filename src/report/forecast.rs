@@ -47,6 +47,8 @@ pub enum ForecastState {
     TooLittleData,
     /// Clients read many items that the simulation has not seen yet, as after a restart.
     WarmingUp,
+    /// A node has flash, and the simulation only knows memory.
+    UsesFlash,
     /// There is a forecast.
     Ready,
 }
@@ -132,6 +134,8 @@ pub struct ForecastInput {
     pub sampled_reads: f64,
     /// The number of keys in the sample.
     pub sampled_keys: u64,
+    /// Whether the node has flash. No namespace has a forecast then.
+    pub has_flash: bool,
 }
 
 impl Forecast {
@@ -162,6 +166,7 @@ impl Outlook {
     /// Only the difference between two simulations is added to the real hits. A hot key hits in both,
     /// so it does not matter whether it is in the sample.
     fn of(inputs: &[ForecastInput], namespace: Option<&str>) -> Self {
+        let has_flash = inputs.iter().any(|input| input.has_flash);
         let inputs =
             || inputs.iter().filter(|input| namespace.is_none_or(|name| name == input.namespace));
         let sum = |figure: fn(&ForecastInput) -> f64| {
@@ -169,7 +174,9 @@ impl Outlook {
         };
         let reads_per_s = sum(|input| input.reads_per_s);
         let hits_per_s = sum(|input| input.hits_per_s);
-        let state = if reads_per_s == 0.0
+        let state = if has_flash {
+            ForecastState::UsesFlash
+        } else if reads_per_s == 0.0
             || sum(|input| input.sampled_reads) < SAMPLED_READS_MIN
             || inputs().map(|input| input.sampled_keys).sum::<u64>() < SAMPLED_KEYS_MIN
         {
@@ -210,6 +217,7 @@ mod tests {
             extra_hits_per_s: vec![(SizingScenario::OneMoreNode, extra_hits_per_s)],
             sampled_reads: SAMPLED_READS_MIN,
             sampled_keys: SAMPLED_KEYS_MIN,
+            has_flash: false,
         }
     }
 
@@ -233,6 +241,7 @@ mod tests {
             (ForecastInput { sampled_keys: 49, ..good() }, ForecastState::TooLittleData),
             (ForecastInput { reads_per_s: 0.0, ..good() }, ForecastState::TooLittleData),
             (ForecastInput { unknown_hits_per_s: 3.0, ..good() }, ForecastState::WarmingUp),
+            (ForecastInput { has_flash: true, ..good() }, ForecastState::UsesFlash),
         ] {
             let outlook = Forecast::of(&[input]).cluster;
             assert_eq!((outlook.state, outlook.predictions.len()), (state, 0));

@@ -36,9 +36,9 @@ pub use key::{CopyReport, ItemReport, KeyReport, RingMap};
 pub use latency::{LATENCY_BOUNDS_US, latency_quantile};
 pub use namespace::NamespaceReport;
 pub use node::{
-    ActivityLists, DropReport, Event, EventLevel, FlushReport, HotKey, KeyPrefix, LargeKey,
-    Latency, LossReport, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer, SlowRequest,
-    Traffic,
+    ActivityLists, DropReport, Event, EventLevel, FlashReport, FlushReport, HotKey, KeyPrefix,
+    LargeKey, Latency, LossReport, MemoryReport, Misses, NodeAnswer, NodeReport, RejectedPeer,
+    SlowRequest, Traffic,
 };
 pub use prefix_load::PrefixLoad;
 pub use problem::{Health, Problem, Severity};

@@ -29,6 +29,8 @@ pub struct NamespaceReport {
     pub items: u64,
     /// The memory of these items.
     pub used_bytes: u64,
+    /// The bytes of their values that are on flash.
+    pub flash_bytes: u64,
     /// Requests of clients.
     pub requests_per_s: f64,
     /// The reads among them.
@@ -60,6 +62,7 @@ impl NamespaceReport {
         self.shortfall_bytes += other.shortfall_bytes;
         self.items += other.items;
         self.used_bytes += other.used_bytes;
+        self.flash_bytes += other.flash_bytes;
         self.requests_per_s += other.requests_per_s;
         self.reads_per_s += other.reads_per_s;
         self.hits_per_s += other.hits_per_s;

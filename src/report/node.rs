@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 pub struct NodeReport {
     /// Seconds since the start.
     pub uptime_s: u64,
-    /// Items in memory, copies of other nodes' keys included.
+    /// Items in memory or on flash, copies of other nodes' keys included.
     pub items: u64,
     /// The memory of the items.
     pub memory: MemoryReport,
+    /// The flash file. Null if the node has none.
+    pub flash: Option<FlashReport>,
     /// Open client connections.
     pub connections: u64,
     /// Client connections that the node accepts at most.
@@ -79,6 +81,16 @@ pub struct NodeReport {
     pub certificate_expires_s: Option<i64>,
     /// When the certificate for other nodes expires, in seconds since 1970.
     pub peer_certificate_expires_s: Option<i64>,
+}
+
+impl NodeReport {
+    /// The bytes that items may use, in memory and on flash.
+    #[must_use]
+    pub fn capacity_bytes(&self) -> u64 {
+        self.memory
+            .limit_bytes
+            .saturating_add(self.flash.as_ref().map_or(0, |flash| flash.limit_bytes))
+    }
 }
 
 /// Everything that a node tells another one about itself.
@@ -179,6 +191,25 @@ pub struct MemoryReport {
     pub limit_bytes: u64,
     /// Bytes of the whole process.
     pub process_bytes: Option<u64>,
+}
+
+/// The flash file of a node.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(default)]
+pub struct FlashReport {
+    /// Its path on the node's machine.
+    pub path: String,
+    /// Items whose values are in it.
+    pub items: u64,
+    /// Bytes of these values.
+    pub used_bytes: u64,
+    /// Bytes that it holds.
+    pub limit_bytes: u64,
+    /// The wear on the disk, on average since the start.
+    pub written_bytes_per_day: f64,
+    /// The worst that the disk has done in the last minute, as a phrase. Null if it works.
+    pub fault: Option<String>,
 }
 
 /// Requests of clients in the last seconds.

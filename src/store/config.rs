@@ -1,5 +1,7 @@
 //! The configuration of a store.
 
+use crate::flash::FlashTier;
+
 /// The configuration of a [`Store`](crate::Store).
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -17,6 +19,8 @@ pub struct StoreConfig {
     pub evicts: bool,
     /// The number of threads that serve requests. Any number may use the store, but more contend more.
     pub threads: usize,
+    /// Where values go that would otherwise be evicted.
+    pub flash: Option<FlashTier>,
 }
 
 impl Default for StoreConfig {
@@ -30,6 +34,7 @@ impl Default for StoreConfig {
             node: 0,
             evicts: true,
             threads: 1,
+            flash: None,
         }
     }
 }

@@ -5,12 +5,16 @@
 //! [`WorkerStore`]. Other jobs have a handle each: [`Store::flushes`] and [`Store::versions`], and for a node
 //! in a cluster [`Store::replica`], [`Store::retirement`] and [`Store::read_reports`].
 //!
+//! With [`Store::flash`], an item's value may be absent from memory. Everything else about the item stays
+//! here, so only those who need the value's bytes have to know.
+//!
 //! A read shares the lock of an index shard with other readers, and a worker's read of a hot item takes no
 //! lock at all. A write first takes the lock of the key's stripe, so only one thread at a time changes a
 //! key. No lock is held across a blocking call.
 
 mod config;
 mod eviction;
+mod flash;
 mod index;
 mod log;
 mod namespaces;
@@ -28,6 +32,7 @@ mod walk;
 mod worker;
 
 pub use config::StoreConfig;
+pub use flash::{FlashLoad, FlashPolicy, FlashTier, OnFlash, PinnedValue, StoreFlash};
 pub use index::PREFETCH_MAX;
 pub use log::record::INLINE_VALUE_BYTES_MAX;
 pub use replica::StoreReplica;
@@ -37,9 +42,10 @@ pub use replica::purge::{Purged, StoreRetirement};
 pub use replica::read_reports::StoreReadReports;
 pub use replica::recent_reads::RECENT_READS_MAX;
 pub use replica::retired::DropReason;
+pub use ringcached_flash::{DiskBacklog, Extent, FlashReadError, WritePace};
 pub use state::{Store, WalkPosition, lock_wait};
 pub use stats::evictions::Evicted;
-pub use stats::{Crawled, MissCounts, NamespaceStats, StoreStats};
+pub use stats::{Crawled, FlashItemStats, MissCounts, NamespaceStats, StoreStats};
 pub use stripe::precedent::Precedent;
 pub use values::found::StoredItem;
 pub use values::large::SharedValue;
@@ -52,10 +58,11 @@ pub use worker::WorkerStore;
 use crate::eviction::reclaim::EvictionDebt;
 use crate::index::PlaceGuard;
 use crate::log::record::Record;
+use crate::namespaces::RetentionChange;
 use crate::namespaces::retention::Retention;
 use crate::shared::StoreShared;
 use crate::state::{StripeLock, lock};
-use crate::stripe::{StoreRequest, Stripe};
+use crate::stripe::{StoreRequest, Stripe, WriteOrigin};
 use crossbeam_utils::CachePadded;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{HashedKey, Key, Op, Outcome, Timestamp};
@@ -108,9 +115,14 @@ impl Store {
     pub fn new(config: &StoreConfig, now: Timestamp) -> Self {
         let memory = config.memory.max(STORE_BYTES_MIN);
         let stripes = stripes_for(memory, config);
-        let shared = StoreShared::new(&StoreConfig { memory, ..*config }, stripes, now);
-        let retention =
-            Published::new(Retention::new(NamespaceTable::default(), Arc::default(), memory));
+        let shared = StoreShared::new(&StoreConfig { memory, ..config.clone() }, stripes, now);
+        let flash = config.flash.as_ref().map(|tier| tier.policy);
+        let retention = Published::new(Retention::new(
+            NamespaceTable::default(),
+            Arc::default(),
+            flash,
+            memory,
+        ));
         let store = Self {
             stripes: (0..stripes)
                 .map(|number| {
@@ -218,7 +230,7 @@ impl Store {
     /// Removes an item that a read has found expired.
     #[cold]
     fn clear_expired(&self, key: HashedKey<'_>, now: Timestamp) {
-        let request = StoreRequest { key, now, large_value: None, is_copy: false };
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Client };
         self.stripe(key.hash).clear_expired(&self.shared, request);
     }
 
@@ -262,22 +274,22 @@ impl Store {
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
         self.flushes().flush_if_due(now);
-        let request = StoreRequest { key, now, large_value, is_copy: false };
-        self.write(request, |stripe| stripe.apply(&self.shared, request, op, veto, visit))
+        let request = StoreRequest { key, now, large_value, origin: WriteOrigin::Client };
+        self.write(key.hash, now, |stripe| stripe.apply(&self.shared, request, op, veto, visit))
     }
 
     /// Runs `write` under the lock of the key's stripe. Afterwards other stripes evict what this
     /// one took beyond the limit.
     #[inline]
-    fn write<R>(&self, request: StoreRequest<'_>, write: impl FnOnce(&mut Stripe) -> R) -> R {
-        self.shared.digests.prefetch(request.key.hash);
-        let mut stripe = self.stripe(request.key.hash);
+    fn write<R>(&self, hash: KeyHash, now: Timestamp, write: impl FnOnce(&mut Stripe) -> R) -> R {
+        self.shared.digests.prefetch(hash);
+        let mut stripe = self.stripe(hash);
         let result = write(&mut stripe);
         let number = stripe.number();
         let debt = stripe.take_debt();
         drop(stripe);
         if let Some(debt) = debt {
-            self.evict_from_others(number, debt, request.now);
+            self.evict_from_others(number, debt, now);
         }
         result
     }
@@ -376,7 +388,7 @@ impl Store {
         self.shared.pool_of(0).limit(bytes);
         self.shared.arena.limit_kept_pages(bytes);
         self.shared.memory.set_limit(bytes);
-        self.change_retention(None, None);
+        self.change_retention(RetentionChange::MemoryLimit);
     }
 }
 

@@ -18,6 +18,7 @@ use crate::values::large::StripedValues;
 use crate::values::pool::Pool;
 use crate::versions::prefix_floors::PrefixFloors;
 use crossbeam_utils::CachePadded;
+use ringcached_flash::Flash;
 use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
@@ -34,6 +35,7 @@ pub(crate) struct StoreShared {
     pub(crate) index: Index,
     pub(crate) arena: Arena,
     pub(crate) large_values: StripedValues,
+    pub(crate) flash: Option<Arc<Flash>>,
     pools: Box<[Arc<Pool>]>,
     pub(crate) digests: Digests,
     pub(crate) forgotten: Forgotten,
@@ -75,6 +77,7 @@ impl StoreShared {
             index: Index::new(memory),
             arena: Arena::new(),
             large_values: StripedValues::new(stripes),
+            flash: config.flash.as_ref().map(|tier| Arc::clone(&tier.log)),
             pools: (0..threads).map(|worker| pool.for_worker(worker)).collect(),
             digests: Digests::new(slot_bits),
             forgotten: Forgotten::new(slot_bits),

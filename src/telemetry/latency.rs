@@ -133,7 +133,8 @@ struct GroupLatencies {
 
 impl Latencies {
     /// Records a batch of requests. Only the worker itself may call this.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "every batch passes through it")]
+    #[inline(always)]
     pub fn record(&self, path: RequestPath, requests: RequestCounts, took: Duration) {
         let ns = took.as_nanos() as u64;
         let us = ns.div_ceil(1000);

@@ -187,6 +187,7 @@ impl<'de, C> BorrowDecode<'de, C> for Replicate<'de> {
             floor: BorrowDecode::borrow_decode(d)?,
             current_until: BorrowDecode::borrow_decode(d)?,
             sequence: BorrowDecode::borrow_decode(d)?,
+            is_transfer: BorrowDecode::borrow_decode(d)?,
             items: list(d, REPLICATE_ITEMS_MAX)?,
             receipts: BorrowDecode::borrow_decode(d)?,
         })

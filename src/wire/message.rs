@@ -135,6 +135,8 @@ pub struct Replicate<'a> {
     pub current_until: u64,
     /// The sequence of the sender's last report on epochs before it read the items.
     pub sequence: u64,
+    /// Whether the items are part of a bulk transfer, and so must not push hot ones out of memory.
+    pub is_transfer: bool,
     /// The items.
     pub items: Vec<ReplicaItem<'a>>,
     /// The [receipts](crate::EncodedReceipt) of the writes that have made them.

@@ -67,7 +67,8 @@ pub enum Reply<V> {
     Refused,
     /// The write was executed, but a live owner has not acknowledged it. A retry may get further.
     Unconfirmed,
-    /// The request was not executed, because the caller has no room for the reply.
+    /// The request was not executed, because the caller has no room for the reply, or its value could
+    /// not be loaded from flash yet.
     Postponed {
         /// The length of the value that the reply would have had.
         value_len: usize,
@@ -75,6 +76,8 @@ pub enum Reply<V> {
     /// A request with a [`MirrorRequest`] has found or stored an item. The value is there unless
     /// the caller has it already.
     ForMirror(Response, Option<V>, MirrorTerms),
+    /// A read has found an item whose value the receiver's disk cannot return. Another owner may have it.
+    Unreadable,
 }
 
 impl<V> Reply<V> {
@@ -88,6 +91,7 @@ impl<V> Reply<V> {
             Self::Failed(failure) => Reply::Failed(failure),
             Self::Refused => Reply::Refused,
             Self::Unconfirmed => Reply::Unconfirmed,
+            Self::Unreadable => Reply::Unreadable,
             Self::Postponed { value_len } => Reply::Postponed { value_len },
         }
     }
@@ -101,6 +105,7 @@ enum WireReply<'a> {
     Postponed(u32),
     ForMirror(WireResponse<'a>, MirrorTerms),
     Unconfirmed,
+    Unreadable,
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -137,6 +142,7 @@ impl Encode for Reply<&[u8]> {
             Self::Failed(failure) => WireReply::Failed(failure),
             Self::Refused => WireReply::Refused,
             Self::Unconfirmed => WireReply::Unconfirmed,
+            Self::Unreadable => WireReply::Unreadable,
             Self::Postponed { value_len } => WireReply::Postponed(value_len as u32),
         };
         reply.encode(encoder)
@@ -157,6 +163,7 @@ impl<'de, C> BorrowDecode<'de, C> for Reply<&'de [u8]> {
             WireReply::Failed(failure) => Self::Failed(failure),
             WireReply::Refused => Self::Refused,
             WireReply::Unconfirmed => Self::Unconfirmed,
+            WireReply::Unreadable => Self::Unreadable,
             WireReply::Postponed(value_len) => Self::Postponed { value_len: value_len as usize },
         })
     }

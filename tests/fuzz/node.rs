@@ -148,6 +148,7 @@ fn store_config(node: NodeId) -> StoreConfig {
         node: node.0,
         evicts: true,
         threads: 1,
+        flash: None,
     }
 }
 

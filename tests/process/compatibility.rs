@@ -32,7 +32,7 @@ fn released_names_still_exist() {
          [regions.eu]\nservers = ['{}']\nnamespaces = ['shop']\ninsecure = true",
         region.address()
     );
-    let cluster = Cluster::builder().nodes(2).profile("local").config(&config).start();
+    let cluster = Cluster::builder().nodes(2).profile("local").flash_mb(8).config(&config).start();
     // Some metrics appear only after their first measurement.
     let has_all = holds_in_time(|| {
         add_metrics(&scrape(&cluster[0]), &mut names);

@@ -19,6 +19,7 @@ pub(crate) struct Cluster {
     nodes: Vec<Node>,
     template: NodeBuilder,
     has_warm_files: bool,
+    flash_mb: Option<u64>,
     ports: Ports,
     folder: Folder,
 }
@@ -27,7 +28,7 @@ impl Cluster {
     /// A cluster whose nodes have two workers each. It starts empty unless you ask for nodes.
     pub(crate) fn builder() -> ClusterBuilder {
         let template = Node::builder().threads(2).peer_listen("127.0.0.1:0");
-        ClusterBuilder { count: 0, template, has_warm_files: false }
+        ClusterBuilder { count: 0, template, has_warm_files: false, flash_mb: None }
     }
 
     /// Starts or restarts the node with this number, and waits until it is ready.
@@ -48,6 +49,9 @@ impl Cluster {
             self.template.clone().id(&format!("node-{number}")).port(self.ports.nth(number));
         if self.has_warm_files {
             node = node.warm_file(self.warm_file(number));
+        }
+        if let Some(mb) = self.flash_mb {
+            node = node.args([format!("--flash={}:{mb}m", self.flash_file(number).display())]);
         }
         if let Some(oldest) = self.first() {
             node = node.join(oldest.peer());
@@ -93,6 +97,10 @@ impl Cluster {
         self.folder.join(format!("node-{number}.warm"))
     }
 
+    pub(crate) fn flash_file(&self, number: usize) -> PathBuf {
+        self.folder.join(format!("node-{number}.flash"))
+    }
+
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -122,6 +130,7 @@ pub(crate) struct ClusterBuilder {
     count: usize,
     template: NodeBuilder,
     has_warm_files: bool,
+    flash_mb: Option<u64>,
 }
 
 impl ClusterBuilder {
@@ -132,6 +141,7 @@ impl ClusterBuilder {
             nodes: Vec::new(),
             template: self.template,
             has_warm_files: self.has_warm_files,
+            flash_mb: self.flash_mb,
             ports: Ports::reserve(),
             folder: Folder::new(),
         };
@@ -161,6 +171,11 @@ impl ClusterBuilder {
     /// Gives each node a warm file of its own.
     pub(crate) fn warm_file(self) -> Self {
         Self { has_warm_files: true, ..self }
+    }
+
+    /// Gives each node a flash file of this size.
+    pub(crate) fn flash_mb(self, size: u64) -> Self {
+        Self { flash_mb: Some(size), ..self }
     }
 
     pub(crate) fn config(self, text: &str) -> Self {

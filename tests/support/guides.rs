@@ -41,6 +41,7 @@ impl Guide {
             "operations.md",
             "proxy.md",
             "namespaces.md",
+            "flash.md",
             "ring.md",
             "ring-benchmark.md",
         ]

@@ -206,6 +206,7 @@ impl Node {
             node: info.node.0,
             evicts: settings.evict,
             threads: settings.threads,
+            flash: None,
         };
         let ring = Ring::new(&layout, &[info.ring_node()]).expect("within the limits");
         let view = SharedView::new(ClusterView::settled(&ring));

@@ -127,6 +127,7 @@ fn single_node(namespaces: usize) -> NodeParts {
         node: 1,
         evicts: true,
         threads: settings().threads,
+        flash: None,
     };
     let view = SharedView::new(ClusterView::settled(&ring));
     let mut settings = settings();

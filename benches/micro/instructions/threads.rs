@@ -115,6 +115,7 @@ impl Case {
             node: 1,
             evicts: true,
             threads: settings.threads,
+            flash: None,
         };
         let clock = Clock::system();
         let store = Store::new(&config, clock.now());

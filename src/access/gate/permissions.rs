@@ -146,6 +146,7 @@ fn groups_of(rights: &Rights, command: &Command<'_>) -> CommandGroups {
             | AdminCommand::MemoryLimit { .. }
             | AdminCommand::Slabs(_)
             | AdminCommand::Lru(_)
+            | AdminCommand::Extstore(_)
             | AdminCommand::Crawler(_)
             | AdminCommand::Watch(_)
             | AdminCommand::RefreshCertificates => ADMIN,

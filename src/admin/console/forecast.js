@@ -19,6 +19,9 @@ const REASONS = {
     warming_up: "the simulation is still learning what is in the cache",
 };
 
+const USES_FLASH =
+    "No forecast: the simulation only knows memory, and this cluster also keeps values on flash.";
+
 const points = new Intl.NumberFormat("en", {
     signDisplay: "exceptZero",
     minimumFractionDigits: 1,
@@ -50,6 +53,7 @@ function notable({ state, hit_ratio, predictions }) {
 }
 
 function summary({ state, hit_ratio, predictions }, shown) {
+    if (state === "uses_flash") return USES_FLASH;
     if (state !== "ready") return `No forecast yet: ${REASONS[state]}.`;
     const now = `The hit ratio is ${percent(hit_ratio)}.`;
     if (shown.length === predictions.length) return now;

@@ -107,6 +107,9 @@ function showMemory(cell, { report }) {
 const memoryUse = ({ memory }) => `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`;
 const memoryShare = ({ memory }) => memory.used_bytes / memory.limit_bytes;
 
+/** A fact that only a node with a flash file has. */
+const ofFlash = (value) => (member) => (member.report?.flash ? value(member.report.flash) : undefined);
+
 /** A fact about the connection from the node that serves this page, which has none to itself. */
 const fromAsked = (value) => (member) => (member.isAsked ? undefined : value(member));
 
@@ -136,7 +139,10 @@ const FACTS = [
     ["Clock", ({ clock_ahead_s }) => clockOffset(clock_ahead_s)],
     ["Uptime", ({ report }) => report && span(report.uptime_s)],
     ["Memory", ({ report }) => report && memoryUse(report)],
+    ["Flash", ofFlash((flash) => `${bytes(flash.used_bytes)} of ${bytes(flash.limit_bytes)}`)],
+    ["Written to flash per day", ofFlash((flash) => bytes(flash.written_bytes_per_day))],
     ["Items", ({ report }) => report && count(report.items)],
+    ["Items on flash", ofFlash((flash) => count(flash.items))],
     ["Received per second", ({ report }) => report && rate(report.traffic.requests_per_s)],
     ["Hit ratio", ({ report }) => report && percent(report.executed_hit_ratio)],
     ["p99 latency", ({ report }) => report && latency(report.traffic.p99_s)],

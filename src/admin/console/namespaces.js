@@ -9,7 +9,9 @@ const COLUMNS = [
     valueColumn("Prefix", ({ prefix }) => prefix ?? "", "detail"),
     valueColumn("Copies", ({ copies }) => copies, "detail"),
     valueColumn("Items", ({ items }) => count(items), "number detail"),
-    valueColumn("Memory", ({ used_bytes }) => bytes(used_bytes)),
+    valueColumn("Memory", ({ used_bytes, flash_bytes }) =>
+        flash_bytes > 0 ? `${bytes(used_bytes)} + ${bytes(flash_bytes)} on flash` : bytes(used_bytes),
+    ),
     valueColumn("Min", ({ min_bytes }) => bytes(min_bytes || null), "number detail"),
     valueColumn("Max", ({ max_bytes }) => bytes(max_bytes), "number detail"),
     valueColumn("Ops/s", ({ requests_per_s }) => rate(requests_per_s)),

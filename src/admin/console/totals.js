@@ -31,7 +31,7 @@ export function hitRatio({ reads_per_s, hits_per_s }) {
     return reads_per_s > 0 ? hits_per_s / reads_per_s : null;
 }
 
-/** Each gives a `value`, a `note` below it, and a `level` if something is wrong. */
+/** Each gives a `value`, a `note` below it, and a `level` if something is wrong, or null to be left out. */
 const TOTALS = {
     "Nodes up": ({ nodes, nodes_up, nodes_down }, report) => ({
         value: `${count(nodes_up)} of ${count(nodes)}`,
@@ -43,9 +43,21 @@ const TOTALS = {
         value: bytes(used_bytes),
         note: `${percent(used_bytes / limit_bytes) ?? "0%"} of ${bytes(limit_bytes)}`,
     }),
+    Flash: (_, report) => flash(currentMembers(report)),
     Items: ({ items }) => ({ value: count(items), note: "including replicas" }),
     "Local reads": localReads,
 };
+
+function flash(members) {
+    const files = members.map(({ report }) => report?.flash).filter(Boolean);
+    if (files.length === 0) return null;
+    const sum = (field) => files.reduce((total, file) => total + file[field], 0);
+    return {
+        value: bytes(sum("used_bytes")),
+        note: `${percent(sum("used_bytes") / sum("limit_bytes"))} of ${bytes(sum("limit_bytes"))}`,
+        level: files.some(({ fault }) => fault) ? "warning" : null,
+    };
+}
 
 /** The share of reads that needed no other node, and the copies that answered them. */
 function localReads(totals) {
@@ -84,14 +96,18 @@ export class Totals {
     #cells = Object.entries(TOTALS).map(([label, figure]) => {
         const value = element("dd", "value");
         const note = element("dd", "note");
-        byId("totals").append(element("div", "", element("dt", "", label), value, note));
-        return { figure, value, note };
+        const whole = element("div", "", element("dt", "", label), value, note);
+        byId("totals").append(whole);
+        return { figure, whole, value, note };
     });
 
     update(report) {
         const totals = totalsOf(report);
         for (const cell of this.#cells) {
-            const { value, note, level } = cell.figure(totals, report);
+            const figure = cell.figure(totals, report);
+            cell.whole.hidden = !figure;
+            if (!figure) continue;
+            const { value, note, level } = figure;
             showValue(cell.value, value, note);
             cell.value.dataset.level = level ?? "";
             setText(cell.note, note);

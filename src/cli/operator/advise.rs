@@ -39,6 +39,12 @@ fn write(out: &mut dyn Write, forecast: &Forecast) -> io::Result<()> {
 fn write_outlook(out: &mut dyn Write, outlook: &Outlook) -> io::Result<()> {
     let reason = match outlook.state {
         ForecastState::Ready => return table(&rows(outlook)).write_aligned(out, Format::Table),
+        ForecastState::UsesFlash => {
+            return writeln!(
+                out,
+                "No forecast: the simulation only knows memory, and this cluster also keeps values on flash."
+            );
+        }
         ForecastState::TooLittleData => "too few keys have been read lately",
         ForecastState::WarmingUp => "the simulation is still learning what is in the cache",
     };

@@ -69,8 +69,7 @@ impl CopiesPlan {
     fn new(report: &ClusterReport, before: &ClusterOptions, after: &ClusterOptions) -> Self {
         let members = || report.members.iter().filter(|member| !member.is_removed());
         let nodes = members().count() as u64;
-        let limits =
-            members().filter_map(|member| Some(member.report.as_ref()?.memory.limit_bytes));
+        let limits = members().filter_map(|member| Some(member.report.as_ref()?.capacity_bytes()));
         let mut plan = Self {
             owners: after.copies.into(),
             nodes,
@@ -80,10 +79,11 @@ impl CopiesPlan {
         for namespace in &report.namespaces {
             let key = namespace.prefix.as_deref().unwrap_or_default();
             let [old, new] = [before, after].map(|options| size_percent(options, key, nodes));
-            let needed_bytes = namespace.used_bytes * new / old;
-            plan.used_bytes += namespace.used_bytes;
-            plan.added_bytes += needed_bytes.saturating_sub(namespace.used_bytes);
-            plan.freed_bytes += namespace.used_bytes.saturating_sub(needed_bytes);
+            let used_bytes = namespace.used_bytes + namespace.flash_bytes;
+            let needed_bytes = used_bytes * new / old;
+            plan.used_bytes += used_bytes;
+            plan.added_bytes += needed_bytes.saturating_sub(used_bytes);
+            plan.freed_bytes += used_bytes.saturating_sub(needed_bytes);
             plan.gives_up_replicas |= new < old.min(200);
         }
         plan

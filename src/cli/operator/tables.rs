@@ -1,6 +1,7 @@
 //! The tables of a cluster's report, for all commands that show them.
 
 use super::name;
+use ringcached_report::FlashReport;
 use ringcached_report::{
     ClusterReport, Event, EventLevel, HotKey, KeyPrefix, LargeKey, MemberReport, Misses,
     NamespaceReport, RemoteReport, SlowRequest, Traffic,
@@ -46,6 +47,9 @@ pub(crate) fn members(report: &ClusterReport) -> TextTable {
         .only_wide();
     table.numbers("items", |member| Some(member.report.as_ref()?.items), thousands).optional(2);
     table.cells("memory_bytes", memory).headed("MEMORY").aligned_right();
+    if report.members.iter().any(|member| flash_report(member).is_some()) {
+        table.cells("flash_bytes", flash).headed("FLASH").aligned_right();
+    }
     let executed_per_s = |member: &MemberReport| Some(member.report.as_ref()?.executed_per_s);
     table.numbers("executed_per_s", executed_per_s, rounded).headed("OPS/S");
     table
@@ -78,6 +82,18 @@ fn memory(member: &MemberReport) -> Cell {
     }
 }
 
+fn flash_report(member: &MemberReport) -> Option<&FlashReport> {
+    member.report.as_ref()?.flash.as_ref()
+}
+
+fn flash(member: &MemberReport) -> Cell {
+    let cell = Cell::number(flash_report(member).map(|flash| flash.used_bytes), binary_bytes);
+    match flash_report(member) {
+        Some(flash) => cell.shown_as(part_of_bytes(flash.used_bytes, flash.limit_bytes)),
+        None => cell,
+    }
+}
+
 /// The namespaces with their policies, memory and traffic.
 pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
     let mut table = TableBuilder::new(namespaces);
@@ -91,6 +107,11 @@ pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
         .only_wide();
     table.numbers("items", |namespace| namespace.items, thousands).optional(5);
     table.numbers("used_bytes", |namespace| namespace.used_bytes, binary_bytes).headed("MEMORY");
+    if namespaces.iter().any(|namespace| namespace.flash_bytes > 0) {
+        table
+            .numbers("flash_bytes", |namespace| namespace.flash_bytes, binary_bytes)
+            .headed("FLASH");
+    }
     table
         .numbers(
             "min_bytes",

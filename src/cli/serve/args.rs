@@ -1,5 +1,6 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
+use super::flash::SizedFile;
 use crate::config_file::namespaces::WantedCopies;
 use crate::options::{self, OptionSources};
 use crate::values::rate;
@@ -106,6 +107,10 @@ pub(crate) struct ServeArgs {
     /// This node's share of the keys: a node with weight 2 gets twice as many as one with weight 1
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     pub(super) weight: u32,
+
+    /// Move values to this file on an SSD when memory is full, instead of evicting them
+    #[arg(long, value_name = "PATH:SIZE")]
+    pub(super) flash: Option<SizedFile>,
 
     /// Save the items to this file at shutdown, and load them at the next start
     #[arg(long, value_name = "PATH")]

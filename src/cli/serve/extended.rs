@@ -1,8 +1,10 @@
 //! Parses `-o`, memcached's extended options: each is a name or `name=value`.
 
+use super::flash::SizedFile;
 use crate::getopt::{LenientValue, atoi, misread};
 use ringcached_connections::OverLimit;
 use ringcached_credentials::{ClientCertificates, TlsVersion};
+use ringcached_node::FlashPolicy;
 use ringcached_terminal::CliError;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
@@ -24,6 +26,9 @@ pub(super) struct Extended {
     pub(super) client_ca: Option<PathBuf>,
     pub(super) clients: Option<ClientCertificates>,
     pub(super) oldest: TlsVersion,
+    pub(super) flash_files: Vec<SizedFile>,
+    pub(super) flash_readers: Option<usize>,
+    pub(super) flash_policy: FlashPolicy,
     /// The tuning options that were given, none of which has an effect here.
     pub(super) ignored: Vec<String>,
     /// One warning for each option that does less here than in memcached.
@@ -32,12 +37,7 @@ pub(super) struct Extended {
 
 /// Options that memcached accepts but that stop a node from starting, with the reason. Running
 /// without them would give the user a smaller, less secure or different cache than they asked for.
-const REFUSED: [(&str, &str); 4] = [
-    (
-        "ext_path",
-        "extstore is not supported, so the cache would be no larger than -m; remove the option, \
-         and raise -m or add nodes",
-    ),
+const REFUSED: [(&str, &str); 3] = [
     ("proxy_config", "memcached's proxy is not supported; any node forwards requests by itself"),
     ("ssl_ciphers", "the cipher suites can't be changed; remove the option"),
     ("meta_response_old", "meta commands always reply with HD, never with OK; remove the option"),
@@ -52,8 +52,8 @@ const WARNED: [(&str, &str); 4] = [
 ];
 
 /// Options that tune what doesn't exist here: slabs, LRU queues, memcached's hash table, its logger
-/// and its buffers. Those of extstore and the proxy do nothing in memcached either, unless
-/// `ext_path` or `proxy_config` turns the feature on.
+/// and its buffers, and extstore's pages and compaction. Those of the proxy do nothing in memcached either,
+/// unless `proxy_config` turns it on.
 const TUNING: &str = "
     modern hashpower no_hashexpand hash_algorithm
     slab_reassign no_slab_reassign slab_automove no_slab_automove slab_automove_ratio
@@ -62,8 +62,8 @@ const TUNING: &str = "
     no_lru_maintainer hot_lru_pct warm_lru_pct hot_max_factor warm_max_factor tail_repair_time
     inline_ascii_resp no_inline_ascii_resp resp_obj_mem_limit no_drop_privileges relaxed_privileges
     watcher_logbuf_size worker_logbuf_size ssl_wbuf_size ssl_session_cache ssl_kernel_tls
-    ext_page_size ext_wbuf_size ext_threads ext_io_depth ext_item_size ext_item_age ext_low_ttl
-    ext_recache_rate ext_compact_under ext_drop_under ext_max_sleep ext_max_frag ext_drop_unread
+    ext_page_size ext_wbuf_size ext_io_depth ext_low_ttl ext_compact_under ext_drop_under
+    ext_max_sleep ext_max_frag ext_drop_unread
     proxy_arg proxy_uring proxy_memprofile";
 
 impl Extended {
@@ -90,6 +90,15 @@ impl Extended {
                 let ms: NonZeroU16 = self.number(name, value)?;
                 self.shuffle_period = Some(Duration::from_millis(ms.get().into()));
             }
+            "ext_path" => {
+                let file = needed(name, value)?.parse();
+                self.flash_files
+                    .push(file.map_err(|why| CliError::usage(format!("-o {name}: {why}")))?);
+            }
+            "ext_threads" => self.flash_readers = Some(self.number(name, value)?),
+            "ext_item_size" => self.flash_policy.item_size = self.number(name, value)?,
+            "ext_item_age" => self.flash_policy.item_age_s = Some(self.number(name, value)?),
+            "ext_recache_rate" => self.flash_policy.recache_rate = self.number(name, value)?,
             "ssl_chain_cert" => self.chain = Some(needed(name, value)?.into()),
             "ssl_key" => self.key = Some(needed(name, value)?.into()),
             "ssl_ca_cert" => self.client_ca = Some(needed(name, value)?.into()),
@@ -188,8 +197,20 @@ mod tests {
     }
 
     #[test]
+    fn the_options_of_extstore_configure_the_flash_file() {
+        let options = "ext_path=/data/file:9G,ext_threads=10,ext_item_size=1000,ext_item_age=5,ext_recache_rate=0";
+        let extended = parse(options).unwrap();
+        assert_eq!(extended.flash_files, ["/data/file:9g".parse().unwrap()]);
+        assert_eq!(extended.flash_readers, Some(10));
+        assert_eq!(
+            extended.flash_policy,
+            FlashPolicy { item_size: 1000, item_age_s: Some(5), recache_rate: 0 }
+        );
+    }
+
+    #[test]
     fn options_with_a_visible_effect_are_never_ignored_silently() {
-        for name in ["ext_path", "proxy_config", "ssl_ciphers", "meta_response_old"] {
+        for name in ["proxy_config", "ssl_ciphers", "meta_response_old"] {
             assert!(parse(&format!("{name}=x")).unwrap_err().starts_with(&format!("-o {name}: ")));
         }
         for name in ["track_sizes", "temporary_ttl", "drop_privileges", "sock_cookie_id"] {

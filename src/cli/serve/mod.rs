@@ -7,6 +7,7 @@ mod args;
 mod cluster;
 mod config;
 mod extended;
+mod flash;
 mod notify;
 mod prefix_listeners;
 mod process;
@@ -67,7 +68,10 @@ pub(crate) fn check(args: &ServeArgs) -> Result<(), CliError> {
         _ => None,
     });
     listen.chain(others).try_for_each(|(flag, address)| addresses::check(flag, address))?;
-    args.warm_file.as_deref().map_or(Ok(()), process::check_warm_folder)
+    if let Some(flash) = &config.settings.flash {
+        process::check_folder("--flash", &flash.path)?;
+    }
+    args.warm_file.as_deref().map_or(Ok(()), |file| process::check_folder("--warm-file", file))
 }
 
 /// Runs a node until it is stopped. Its command line is read again for a reload.

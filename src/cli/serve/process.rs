@@ -50,12 +50,12 @@ fn ids(users: &str, name: &str) -> Option<(u32, u32)> {
     Some((line.get(2)?.parse().ok()?, line.get(3)?.parse().ok()?))
 }
 
-/// Checks whether the folder of a warm file exists. The node creates the file there.
-pub(super) fn check_warm_folder(file: &Path) -> Result<(), CliError> {
+/// Checks whether the folder exists in which the node is going to create the file of this option.
+pub(super) fn check_folder(option: &str, file: &Path) -> Result<(), CliError> {
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     match folder.filter(|folder| !folder.is_dir()) {
         Some(folder) => Err(CliError::usage(format!(
-            "--warm-file {}: the directory {} does not exist",
+            "{option} {}: the directory {} does not exist",
             file.display(),
             folder.display()
         ))),

@@ -380,6 +380,7 @@ fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
         call: 7,
         floor: 0,
         current_until: 0,
+        is_transfer: false,
         items: vec![item],
         receipts: &[],
     }));

@@ -184,6 +184,9 @@ impl SlotSync {
 
     /// Continues the periodic check. It runs only while this node serves and no ring changes.
     pub(crate) fn step_check(&mut self, is_settled: bool, now: Timestamp, out: &mut EffectQueue) {
+        // Each slot of a ring change comes from one owner, whose disk may not give up all values. The other
+        // owners have to make up for that at once.
+        self.is_check_wanted |= !is_settled && self.store.flash().is_some();
         let transfers = &self.repairs.transfers;
         match &mut self.check {
             PeriodicCheck::DueAt(at) if (now >= *at || self.is_check_wanted) && is_settled => {

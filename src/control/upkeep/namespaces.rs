@@ -65,7 +65,8 @@ impl NamespaceWatch {
         let table = self.namespaces.table();
         let mut reader = self.view.reader();
         let view = reader.view();
-        let roles_from = (!table.is_fully_replicated()).then(|| view.fingerprint());
+        let roles_from = (!table.is_fully_replicated() || self.store.flash().is_some())
+            .then(|| view.fingerprint());
         if roles_from != self.roles_from {
             let slots = roles_from.map(|_| Primaries::of(view).replica_slots(me).collect());
             self.store.replica().set_replica_slots(slots.unwrap_or_default());

@@ -97,6 +97,7 @@ impl StoreTrial {
                 node: 1,
                 evicts: true,
                 threads: 1,
+                flash: None,
             };
             Store::new(&config, START)
         };

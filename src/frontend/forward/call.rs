@@ -1,9 +1,9 @@
 //! One call that asks a node to execute some of a batch's requests. The node may be this one.
 
-use ringcached_calls::{CallOutcome, Completion, Peers, Replies};
+use ringcached_calls::{CallOutcome, Completion, Peers, Replies, Value};
 use ringcached_connections::Reserved;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::PendingReplies;
+use ringcached_replication::{FlashWait, PendingReplies, Worker};
 use ringcached_ring::NodeId;
 use ringcached_wire::{Reply, Role};
 use smallvec::SmallVec;
@@ -39,6 +39,8 @@ enum Flight {
     /// The call is still taking requests, or has ended.
     None,
     Remote(Arc<Completion>),
+    /// This node is going to execute the call after this wait, with this many bytes for its replies.
+    Loading(Box<FlashWait>, usize),
     Local(Box<PendingReplies>),
 }
 
@@ -88,10 +90,36 @@ impl ExecuteCall {
         self.room.replace(room);
     }
 
-    /// Records that this node has executed the requests itself.
-    pub(super) fn executed(&self, pending: PendingReplies, room: Option<Reserved>) {
-        self.flight.replace(Flight::Local(Box::new(pending)));
+    /// Keeps the memory for the reply of a call that this node executes itself.
+    pub(super) fn set_room(&self, room: Option<Reserved>) {
         self.room.replace(room);
+    }
+
+    /// Records that this node has to wait for its disk before it executes the requests.
+    pub(super) fn loading(&self, wait: Box<FlashWait>, room_bytes: usize) {
+        self.flight.replace(Flight::Loading(wait, room_bytes));
+    }
+
+    /// Takes that wait if it is over. If not, `waker` is woken when it may be.
+    pub(super) fn take_loaded(
+        &self,
+        worker: &Worker,
+        waker: &Waker,
+    ) -> Option<(Box<FlashWait>, usize)> {
+        match self.flight.replace(Flight::None) {
+            Flight::Loading(wait, room_bytes) if wait.is_over(worker, waker) => {
+                Some((wait, room_bytes))
+            }
+            flight => {
+                self.flight.replace(flight);
+                None
+            }
+        }
+    }
+
+    /// Records that this node has executed the requests itself.
+    pub(super) fn executed(&self, pending: PendingReplies) {
+        self.flight.replace(Flight::Local(Box::new(pending)));
     }
 
     /// How the call has ended, as of the last [`ExecuteCall::poll`].
@@ -102,7 +130,7 @@ impl ExecuteCall {
     /// How the call has ended. If it has not, `waker` is woken when it does.
     pub(super) fn poll(&self, waker: &Waker, peers: &Peers) -> Option<&CallOutcome> {
         let has_landed = match &*self.flight.borrow() {
-            Flight::None => false,
+            Flight::None | Flight::Loading(..) => false,
             Flight::Remote(completion) => completion.is_over(waker),
             Flight::Local(pending) => pending.is_over(waker),
         };
@@ -112,7 +140,7 @@ impl ExecuteCall {
         let outcome = match self.flight.replace(Flight::None) {
             Flight::Local(pending) => CallOutcome::Replied(Box::new(pending.into_replies(peers))),
             Flight::Remote(completion) => completion.take(0).unwrap_or(CallOutcome::Lost),
-            Flight::None => CallOutcome::Unsent,
+            Flight::None | Flight::Loading(..) => CallOutcome::Unsent,
         };
         if let Some(room) = &mut *self.room.borrow_mut() {
             room.shrink_to(outcome.replies().map_or(0, Replies::value_bytes));
@@ -124,7 +152,7 @@ impl ExecuteCall {
     pub(super) fn awaited_replica(&self) -> Option<NodeId> {
         match &*self.flight.borrow() {
             Flight::Local(pending) => pending.copies()?.slowest_receiver(),
-            Flight::None | Flight::Remote(_) => None,
+            Flight::None | Flight::Loading(..) | Flight::Remote(_) => None,
         }
     }
 
@@ -147,10 +175,18 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Whether the primary has executed a write, and has failed to get it to another owner.
     pub(super) fn is_unconfirmed(&self) -> bool {
+        self.has_reply(|reply| matches!(reply, Reply::Unconfirmed))
+    }
+
+    /// Whether the node has the item, and its disk cannot return the value.
+    pub(super) fn is_unreadable(&self) -> bool {
+        self.has_reply(|reply| matches!(reply, Reply::Unreadable))
+    }
+
+    fn has_reply(&self, is_wanted: impl Fn(Reply<Value<'_>>) -> bool) -> bool {
         let replies = self.call.outcome().and_then(CallOutcome::replies);
-        let mut positions = self.positions.clone();
         replies.is_some_and(|replies| {
-            positions.any(|at| matches!(replies.get(at), Some(Reply::Unconfirmed)))
+            self.positions.clone().filter_map(|at| replies.get(at)).any(is_wanted)
         })
     }
 }

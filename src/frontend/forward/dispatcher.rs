@@ -11,7 +11,7 @@ use ringcached_cluster::PlacedKey;
 use ringcached_connections::Reserved;
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::{Failure, Request};
-use ringcached_replication::{MirrorFetch, Primary, ReplyBuilder, SentCopies, Worker};
+use ringcached_replication::{FlashWait, MirrorFetch, Primary, ReplyBuilder, SentCopies, Worker};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_wire::{Execute, ForwardedRequest, Reply, Role};
 use smallvec::SmallVec;
@@ -35,6 +35,8 @@ pub(super) struct Dispatcher {
     /// The copies of what the batch had written here before it had to wait.
     own_copies: Option<SentCopies>,
     unsent: RefCell<Calls>,
+    /// The calls that this node is going to execute once their values have come from flash.
+    loading: RefCell<Vec<Rc<ExecuteCall>>>,
     holdup: Cell<Option<Holdup>>,
 }
 
@@ -57,6 +59,7 @@ impl Dispatcher {
             clock: BatchClock::start(worker),
             own_copies: None,
             unsent: RefCell::default(),
+            loading: RefCell::default(),
             holdup: Cell::default(),
         }
     }
@@ -196,9 +199,10 @@ impl Dispatcher {
         calls
     }
 
-    /// Forgets the calls that have been asked for.
+    /// Forgets the calls that have been asked for, and those that wait for the disk.
     pub(super) fn discard_unsent(&self) {
         self.unsent.take();
+        self.loading.take();
     }
 
     fn send_call(&self, call: &ExecuteCall) {
@@ -234,10 +238,47 @@ impl Dispatcher {
         call.sent(self.worker.forward(node, execute, &shared), room, now);
     }
 
-    fn execute_here(&self, call: &ExecuteCall) {
+    fn execute_here(&self, call: &Rc<ExecuteCall>) {
         let numbers = call.requests();
         let (room_bytes, room) = self.reserve_room(&numbers);
-        let mut replies = ReplyBuilder::new(&self.worker, call.target().role, room_bytes);
+        call.set_room(room);
+        let requests = numbers.iter().map(|&number| {
+            (
+                self.requests.get(number),
+                (!self.requests.reads(number)).then(|| self.requests.tag(number)),
+            )
+        });
+        if let Some(wait) = FlashWait::begin(&self.worker, requests, room_bytes) {
+            call.loading(wait, room_bytes);
+            self.loading.borrow_mut().push(Rc::clone(call));
+        } else {
+            self.execute(call, room_bytes, None);
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_loading(&self) -> bool {
+        !self.loading.borrow().is_empty()
+    }
+
+    /// Executes the calls that have waited for the disk, within a batch of the worker. Returns whether there
+    /// were any. `waker` is woken for the others.
+    pub(super) fn execute_loaded(&self, waker: &Waker) -> bool {
+        let mut loading = self.loading.borrow_mut();
+        let before = loading.len();
+        loading.retain(|call| {
+            let Some((loaded, room_bytes)) = call.take_loaded(&self.worker, waker) else {
+                return true;
+            };
+            self.execute(call, room_bytes, Some(&loaded));
+            false
+        });
+        loading.len() < before
+    }
+
+    fn execute(&self, call: &ExecuteCall, room_bytes: usize, loaded: Option<&FlashWait>) {
+        let numbers = call.requests();
+        let mut replies = ReplyBuilder::new(&self.worker, call.target().role, room_bytes, loaded);
         let cluster_now = self.worker.store().versions().version_time(self.worker.now());
         for &number in &*numbers {
             let mut request = self.requests.get(number);
@@ -245,7 +286,7 @@ impl Dispatcher {
             let tag = self.requests.tag_to_send(number, cluster_now);
             replies.execute(&request, tag, self.requests.large_value(number));
         }
-        call.executed(replies.finish(), room);
+        call.executed(replies.finish());
     }
 
     fn reserve_room(&self, numbers: &[usize]) -> (usize, Option<Reserved>) {
@@ -302,7 +343,7 @@ impl Dispatcher {
                     State::Failed(Failure::NoMemory)
                 }
                 Some(Reply::Postponed { value_len }) => State::Postponed { value_len },
-                Some(Reply::Refused) => continue,
+                Some(Reply::Refused | Reply::Unreadable) => continue,
                 None if matches!(outcome, CallOutcome::Unsent) => continue,
                 Some(Reply::Unconfirmed) | None => {
                     self.prepare_retry(number);

@@ -1,10 +1,10 @@
 //! Hedged reads. Every owner that serves has each acknowledged write of a key, or nothing for it.
-//! So when the primary is late or refuses, the other owners are asked, and the first answer counts.
+//! So when the primary is late, refuses or cannot load the value, the other owners are asked, and the first answer counts.
 
 use super::call::{Attempt, Attempts, CallTarget, ExecuteCall, Patience};
 use super::clock::LATE_CHECK_MS;
 use super::dispatcher::Dispatcher;
-use super::requests::KeyRequests;
+use super::requests::{KeyRequests, State};
 use ringcached_calls::HEDGE_MS;
 use ringcached_cluster::PlacedKey;
 use ringcached_replication::Primary;
@@ -18,11 +18,13 @@ pub(super) struct HedgedRead<'a> {
     dispatcher: &'a Dispatcher,
     key: KeyRequests,
     attempts: Attempts,
+    /// The owners whose disks cannot return the value. They are not asked again.
+    unreadable: Vec<NodeId>,
 }
 
 impl<'a> HedgedRead<'a> {
     pub(super) fn new(dispatcher: &'a Dispatcher, key: KeyRequests, attempts: Attempts) -> Self {
-        Self { dispatcher, key, attempts }
+        Self { dispatcher, key, attempts, unreadable: Vec::new() }
     }
 
     /// Makes the first attempts, which usually go to the primary alone.
@@ -61,6 +63,9 @@ impl<'a> HedgedRead<'a> {
             if self.is_answered().await {
                 return;
             }
+            if self.has_unreadable_primary() && self.attempts.is_empty() {
+                return self.miss();
+            }
             self.dispatcher.clock().pause().await;
             self.ask_primary();
         }
@@ -68,9 +73,15 @@ impl<'a> HedgedRead<'a> {
 
     /// Waits until the reads are answered, or every node that was asked has refused or is late.
     async fn is_answered(&mut self) -> bool {
-        let Self { dispatcher, key, attempts } = self;
+        let Self { dispatcher, key, attempts, unreadable } = self;
         poll_fn(|context| {
-            attempts.retain(|attempt| !dispatcher.has_ended(attempt, context.waker()));
+            attempts.retain(|attempt| {
+                let has_ended = dispatcher.has_ended(attempt, context.waker());
+                if has_ended && attempt.is_unreadable() {
+                    unreadable.push(attempt.call.target().node);
+                }
+                !has_ended
+            });
             if !dispatcher.requests().has_open(*key) {
                 return Poll::Ready(true);
             }
@@ -79,6 +90,17 @@ impl<'a> HedgedRead<'a> {
             if punctual == 0 { Poll::Ready(false) } else { Poll::Pending }
         })
         .await
+    }
+
+    fn has_unreadable_primary(&self) -> bool {
+        let router = self.dispatcher.worker().router();
+        let primary = router.view(|view| view.primary(self.key.hash()));
+        primary.is_some_and(|primary| self.unreadable.contains(&primary))
+    }
+
+    fn miss(&self) {
+        let requests = self.dispatcher.requests();
+        requests.open_of(self.key).for_each(|number| _ = requests.set_state(number, State::Hidden));
     }
 
     fn is_asking_primary(&self) -> bool {
@@ -91,7 +113,9 @@ impl<'a> HedgedRead<'a> {
 
     fn ask_primary(&mut self) {
         let primary = self.dispatcher.worker().router().primary(self.key.hash());
-        if !matches!(primary, Primary::Other(node) if self.is_asking(node)) {
+        if !matches!(primary, Primary::Other(node) if self.is_asking(node))
+            && !self.has_unreadable_primary()
+        {
             self.attempts.extend(self.dispatcher.ask_primary(self.key, primary));
         }
     }
@@ -103,7 +127,9 @@ impl<'a> HedgedRead<'a> {
         let worker = dispatcher.worker();
         let me = dispatcher.me();
         let mut owners = dispatcher.serving_owners(key.hash());
-        owners.retain(|&mut node| Some(node) != skipped && !self.is_asking(node));
+        owners.retain(|&mut node| {
+            Some(node) != skipped && !self.is_asking(node) && !self.unreadable.contains(&node)
+        });
         let may_use_own = owners.contains(&me)
             && worker.router().is_up_to_date(worker.now())
             && worker.router().may_read_copy(key.hash());

@@ -4,6 +4,8 @@
 //! On the fast path, the first calls answer everything, and no request needs a future. If a call is
 //! late or leaves a request open, the batch moves to the slow path, where each key has one.
 //!
+//! A request whose value is on this node's flash takes the same way, in a call to this node.
+//!
 //! | concern | module |
 //! |---|---|
 //! | the order of requests for one key | `requests` |
@@ -198,6 +200,13 @@ impl Forwarding {
             dispatcher.clear_holdup();
         }
         self.poll_filling(waker);
+        if dispatcher.is_loading()
+            && matches!(self.path, Path::Fast(..))
+            && !clock.is_past_deadline()
+        {
+            let _batch = dispatcher.worker().begin_client_batch();
+            dispatcher.execute_loaded(waker);
+        }
         self.poll_fast_path(waker);
         self.poll_slow_path(waker);
         if matches!(self.path, Path::Done) && are_own_writes_over {
@@ -275,7 +284,11 @@ impl Forwarding {
                 self.path = Path::Done;
                 return;
             }
-            if dispatcher.clock().is_past_deadline() || dispatcher.send().is_empty() {
+            if dispatcher.clock().is_past_deadline() {
+                return;
+            }
+            let has_sent = !dispatcher.send().is_empty();
+            if !dispatcher.execute_loaded(waker) && !has_sent {
                 return;
             }
         }

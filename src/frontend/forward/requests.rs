@@ -93,7 +93,8 @@ pub(super) enum State {
     /// The reply is at this position of a call.
     Answered(Rc<ExecuteCall>, usize),
     Failed(Failure),
-    /// It is a read that follows a failed `set` or `delete`, and may have found the older value.
+    /// It is a read that has to miss: no owner can load its value, or it follows a failed `set` or `delete`,
+    /// and may have found the older value.
     Hidden,
     /// The client has been given the reply.
     Delivered,

@@ -14,7 +14,7 @@ use ringcached_protocol::item::{
 use ringcached_protocol::memcache::{ReplyFormat, ValueFormat};
 use ringcached_replication::{
     Accounting, BATCH_BYTES_HIGH, CopyAccess, Dialect, ExecutedRequest, Executor, FlushOrder,
-    MirrorLookup, NotPrimary, Primary, Worker,
+    MirrorLookup, NotExecuted, Primary, Worker,
 };
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{PREFETCH_MAX, SharedValue, StoredItem};
@@ -32,7 +32,7 @@ pub(super) struct RequestBatch<'a> {
     client: ClientContext<'a>,
     executor: Executor<'a>,
     accounting: Accounting<'a>,
-    /// Whether a request may have to wait: for other nodes, or for memory.
+    /// Whether a request may have to wait: for other nodes, for memory or for the disk.
     is_clustered: bool,
     pressure: Pressure,
     output_bytes_high: usize,
@@ -68,7 +68,8 @@ impl<'a> RequestBatch<'a> {
     }
 
     /// Serves a request. A value that is `shared` is not copied.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "every request passes through it")]
+    #[inline(always)]
     pub(super) fn serve(
         &mut self,
         request: &Request<'_>,
@@ -76,11 +77,11 @@ impl<'a> RequestBatch<'a> {
         shared: Option<&SharedValue>,
         out: &mut Output,
     ) {
-        if self.is_clustered {
-            return self.serve_in_cluster(request, format, shared, out);
+        if self.is_clustered
+            || self.execute(Role::Primary, request, None, format, shared, out).is_err()
+        {
+            self.serve_in_cluster(request, format, shared, out);
         }
-        let executed = self.execute(Role::Primary, request, None, format, shared, out);
-        debug_assert!(executed.is_ok(), "the primary executes every request");
     }
 
     /// Serves one key of a `get` or `gets`. Most requests are of this kind, so if this node is the
@@ -112,12 +113,27 @@ impl<'a> RequestBatch<'a> {
             write_value(item, out);
             item.value_len()
         });
+        let Ok(value_len) = value_len else { return self.defer_get(key, format, out) };
         if value_len.is_some() {
             format.end_hit(out.bytes());
         } else {
             format.end(out.bytes());
         }
         self.accounting.record_get(key, value_len);
+    }
+
+    /// Leaves a read to the end of the batch, when its value is loaded from flash.
+    #[cold]
+    fn defer_get(&mut self, key: HashedKey<'_>, format: ValueFormat, out: &mut Output) {
+        self.is_clustered = true;
+        let request = Request { key, op: Op::Get(Get::default()), wanted: Wanted::VALUE };
+        self.defer(
+            &request,
+            &self.worker.router().place(key.hash),
+            &ReplyFormat::Value(format),
+            None,
+            out,
+        );
     }
 
     #[inline(never)]
@@ -128,6 +144,7 @@ impl<'a> RequestBatch<'a> {
         shared: Option<&SharedValue>,
         out: &mut Output,
     ) {
+        self.is_clustered = true;
         let placed = &self.worker.router().place(request.key.hash);
         let primary = if request.never_writes() {
             self.worker.router().primary_for_read(placed)
@@ -162,9 +179,11 @@ impl<'a> RequestBatch<'a> {
                 self.defer(request, placed, format, shared, out);
             }
             Primary::Me if request.reads() || self.worker.write_refusal().is_none() => {
-                let executed =
-                    self.execute(Role::Primary, request, Some(placed), format, shared, out);
-                debug_assert!(executed.is_ok(), "the primary executes every request");
+                // The primary only turns a request away if it has to wait for the disk.
+                if self.execute(Role::Primary, request, Some(placed), format, shared, out).is_err()
+                {
+                    self.defer(request, placed, format, shared, out);
+                }
             }
             // `me` shows what the primary knows of an item.
             Primary::Other(primary) if request.reads() && !request.wanted.footprint => {
@@ -341,7 +360,7 @@ impl<'a> RequestBatch<'a> {
         format: &ReplyFormat<'_>,
         shared: Option<&SharedValue>,
         out: &mut Output,
-    ) -> Result<(), NotPrimary> {
+    ) -> Result<(), NotExecuted> {
         let tracked = format.tracked(|| {
             role == Role::Primary
                 && matches!(request.op, Op::Get(Get { touch: None, .. }))
@@ -352,7 +371,7 @@ impl<'a> RequestBatch<'a> {
         let executed = self.executor.execute(role, request, placed, shared, |response, item| {
             format.render_with_value(request, response, out, |out| write_value(item, out));
         });
-        let Ok(ExecutedRequest { response, waits }) = &executed else { return Err(NotPrimary) };
+        let ExecutedRequest { response, waits } = executed.as_ref().map_err(|&reason| reason)?;
         if !response.has_value(request.wanted) {
             format.render(request, response, out.bytes());
         }

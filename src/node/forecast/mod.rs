@@ -15,6 +15,7 @@ use ringcached_forecast::{
 };
 use ringcached_protocol::item::{Key, Timestamp, Version};
 use ringcached_replication::{Namespaces, SharedView};
+use ringcached_report::ForecastInput;
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::{
@@ -147,6 +148,26 @@ impl Forecaster {
         }
     }
 
+    fn inputs(&self) -> Vec<ForecastInput> {
+        let mut inputs = self.window.inputs();
+        if self.real.store.flash().is_some() {
+            // It says so even if it has no reads of its own.
+            let namespace = self
+                .real
+                .namespaces
+                .table()
+                .iter()
+                .next()
+                .map(|(_, default)| default.name().to_owned());
+            inputs.push(ForecastInput {
+                namespace: namespace.unwrap_or_default(),
+                has_flash: true,
+                ..ForecastInput::default()
+            });
+        }
+        inputs
+    }
+
     fn tick(&mut self, now: Timestamp) {
         let stats = self.real.store.stats();
         let memory = ItemMemory {
@@ -164,7 +185,7 @@ impl Forecaster {
         self.forecast.publish(ForecastResults {
             rate: self.simulator.rate(),
             counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
-            inputs: self.window.inputs(),
+            inputs: self.inputs(),
             prefix_loads: self.prefix_loads.heaviest(now),
         });
     }

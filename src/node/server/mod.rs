@@ -3,6 +3,7 @@
 pub(crate) mod bind;
 pub(crate) mod cluster_config;
 mod connection_log;
+pub(crate) mod flash;
 pub(crate) mod hand_over;
 mod name;
 pub(crate) mod panel;
@@ -22,6 +23,7 @@ use crate::wiring::{BUFFERS_BYTES_MIN, NodeHost, NodeParts};
 use bind::BoundListeners;
 use cluster_config::ClusterConfig;
 use connection_log::ConnectionLog;
+use flash::OpenFlash;
 use panel::NodeStatus;
 use ringcached_access::KeyPrefixes;
 use ringcached_cluster::ClusterView;
@@ -30,6 +32,7 @@ use ringcached_connections::{
 };
 use ringcached_control::DrainHandle;
 use ringcached_credentials::{ClientCertificates, Tls, TlsError, TlsFiles};
+use ringcached_flash::FlashFileError;
 use ringcached_frontend::ShutdownMode;
 use ringcached_remotes::RemotesConfig;
 use ringcached_replication::SharedView;
@@ -39,7 +42,7 @@ use ringcached_sync::Locked;
 use ringcached_telemetry::{Clock, Log, now};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tracing::{error, info, warn};
@@ -262,6 +265,9 @@ pub enum StartError {
     /// The warm file cannot be used.
     #[error("warm file {0}: {1}")]
     WarmFile(PathBuf, io::Error),
+    /// The flash file cannot be used.
+    #[error("flash file {0}: {1}")]
+    FlashFile(PathBuf, FlashFileError),
 }
 
 /// Whether a node serves.
@@ -294,6 +300,7 @@ pub struct Running {
     parts: Arc<NodeParts>,
     saved: SavedControl,
     warm: Option<WarmRestart>,
+    flash: Option<OpenFlash>,
 }
 
 impl Running {
@@ -312,8 +319,9 @@ impl Running {
         let ring = Ring::new(&layout, &[config.node]).map_err(StartError::Ring)?;
         let clients = clients_config(&config);
         let server = ServerHandle::new(&clients);
+        let flash = open_flash(&config.settings)?;
         let LoadedMemory { store, outbox, cluster: saved, removals, read, .. } =
-            memory(&config, &layout)?;
+            memory(&config, &layout, flash.as_ref())?;
         bind::open(&listeners)?;
         let host = node_host(&config, &server, &bound, tls.clone());
         let cluster_config = config.cluster.as_ref();
@@ -364,13 +372,16 @@ impl Running {
         };
         let clients = Clients::start(&clients, &server, listeners, new_factory);
         let clients = clients.map_err(StartError::Thread)?;
+        if let Some((flash, config)) = flash.as_ref().zip(parts.settings.flash.as_ref()) {
+            claim_flash(flash, &config.path, &server.stopper)?;
+        }
         let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
         if warm.is_some() {
             parts.control.drain.set_keeps_memory();
         }
         control.iter_mut().for_each(ControlThread::start_search);
         drop(start_guard);
-        Ok(Self { bound, server, tls, clients, crawler, relay, control, parts, saved, warm })
+        Ok(Self { bound, server, tls, clients, crawler, relay, control, parts, saved, warm, flash })
     }
 
     /// The node's ID.
@@ -527,6 +538,7 @@ impl Running {
         drop(self.relay);
         let mut ended = self.clients.wait();
         drop(self.crawler);
+        let flash_seal = self.flash.map(OpenFlash::close);
         if self.parts.shutdown.has_panicked() {
             ended = ended.and(Err(io::Error::other("a thread panicked")));
         }
@@ -543,6 +555,7 @@ impl Running {
                 members: &cluster.members,
                 epochs: cluster.epochs.as_ref(),
                 removals: &replication.removals.save(),
+                flash_seal,
             };
             let written = warm.write(contents, warm_stop, &self.server.stopper);
             info!("{}", written.inspect_err(|why| error!("{why}"))?);
@@ -626,9 +639,26 @@ fn clients_config(config: &ServerConfig) -> ClientsConfig {
 }
 
 /// Creates the memory, and fills it from the warm file if there is one.
-fn memory(config: &ServerConfig, layout: &Layout) -> Result<LoadedMemory, StartError> {
+fn open_flash(settings: &Settings) -> Result<Option<OpenFlash>, StartError> {
+    let Some(config) = &settings.flash else { return Ok(None) };
+    let opened = OpenFlash::open(config, settings.memory_bytes);
+    opened.map(Some).map_err(|error| StartError::FlashFile(config.path.clone(), error))
+}
+
+fn claim_flash(flash: &OpenFlash, path: &Path, stopper: &Stopper) -> Result<(), StartError> {
+    flash.claim().map_err(|error| {
+        stopper.stop(Stop::Now);
+        StartError::FlashFile(path.to_owned(), error.into())
+    })
+}
+
+fn memory(
+    config: &ServerConfig,
+    layout: &Layout,
+    flash: Option<&OpenFlash>,
+) -> Result<LoadedMemory, StartError> {
     let empty = || {
-        let store = Store::new(&store_config(config, layout), now());
+        let store = Store::new(&store_config(config, layout, flash), now());
         store.set_namespaces(&config.settings.namespaces.clone().into());
         store
     };
@@ -636,7 +666,14 @@ fn memory(config: &ServerConfig, layout: &Layout) -> Result<LoadedMemory, StartE
         return Ok(LoadedMemory::without_file(empty()));
     };
     let path = file.path.clone();
-    let loaded = WarmRestart::begin(file, layout, config.cluster.as_ref(), now(), empty);
+    let loaded = WarmRestart::begin(
+        file,
+        layout,
+        config.cluster.as_ref(),
+        flash.and_then(OpenFlash::found_seal),
+        now(),
+        empty,
+    );
     let loaded = loaded.map_err(|error| StartError::WarmFile(path, error))?;
     if loaded.is_refused {
         warn!("{}", loaded.summary);
@@ -656,7 +693,7 @@ fn discard_warm_file(read: ConsumedFile, stopper: &Stopper) -> Result<WarmRestar
     })
 }
 
-fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
+fn store_config(config: &ServerConfig, layout: &Layout, flash: Option<&OpenFlash>) -> StoreConfig {
     StoreConfig {
         memory: config.settings.memory_bytes,
         item_bytes_max: config.settings.item_bytes_max,
@@ -665,6 +702,7 @@ fn store_config(config: &ServerConfig, layout: &Layout) -> StoreConfig {
         node: config.node.id.0,
         evicts: config.settings.evict,
         threads: config.settings.threads,
+        flash: flash.map(OpenFlash::tier),
     }
 }
 

@@ -16,6 +16,7 @@ pub(super) fn report(statistics: &Statistics, now: Timestamp, report: &mut Stats
     process(statistics, now, report);
     connections(statistics, &count, report);
     requests(statistics, &figures, report);
+    super::flash::general(statistics, &figures.flash, report);
     bounds(statistics, &count, &figures, report);
     log(statistics, &count, report);
     items(&figures, report);
@@ -137,7 +138,8 @@ fn items(figures: &StoreStats, report: &mut StatsWriter<'_>) {
     report.stat("expired_unfetched", figures.expired_unfetched);
     report.stat("evicted_unfetched", figures.evicted_unfetched);
     report.stat("evicted_active", 0);
-    report.stat("evictions", figures.evicted);
+    // As in memcached, those from flash only count as `extstore_objects_evicted`.
+    report.stat("evictions", figures.evicted - figures.flash.evicted);
     report.stat("reclaimed", figures.expired);
     report.stat("crawler_reclaimed", figures.crawled);
     report.stat("crawler_items_checked", figures.looked_at);

@@ -4,6 +4,7 @@
 //! and its view of the cluster, so a node that has left the cluster leaves no series behind.
 
 use super::cluster_metrics;
+use super::flash;
 use super::forecast_metrics;
 use super::namespaces;
 use super::remote_metrics;
@@ -47,6 +48,7 @@ pub(super) fn record_node(statistics: &Statistics, now: Timestamp) {
     connections(statistics, &open);
     items(&stored);
     memory(statistics, &open, &stored);
+    flash::record(statistics, &stored.flash);
     namespaces::record(statistics);
     remote_metrics::record(statistics);
     if statistics.is_joinable {
@@ -222,7 +224,7 @@ fn memory(statistics: &Statistics, open: &ConnectionCount, stored: &StoreStats) 
 }
 
 fn items(stats: &StoreStats) {
-    set("ringcached_items", "Items in memory", stats.items as f64);
+    set("ringcached_items", "Items on this node, in memory or on flash", stats.items as f64);
     let name = "ringcached_items_removed_total";
     describe_counter!(name, "Items removed by the node itself, by reason");
     counter!(name, "reason" => "evicted").absolute(stats.evicted);

@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
 mod cluster_report;
 pub(crate) mod connections;
+mod flash;
 mod forecast_metrics;
 pub(crate) mod general;
 pub(crate) mod host_metrics;
@@ -188,7 +189,7 @@ pub(crate) fn report(
         b"ring nodes" => ring::nodes(statistics, report),
         b"ring seed" => ring::seed(statistics, report),
         b"conns" => connections(statistics, own_connection, report),
-        // Values are in memory only, and there is no proxy.
+        // The flash file has no pages to list, and memcached's proxy doesn't exist here.
         b"extstore" | b"proxy" | b"proxyfuncs" | b"proxybe" => {}
         _ => return false,
     }

@@ -32,6 +32,7 @@ pub(super) fn reports(
             shortfall_bytes: policy.reserved_bytes(memory_bytes) - bounds.min,
             items: stored.items,
             used_bytes: stored.bytes,
+            flash_bytes: stored.flash_bytes,
             requests_per_s: rate(hits + misses + writes + errors),
             reads_per_s: rate(hits + misses),
             hits_per_s: rate(hits),
@@ -66,9 +67,12 @@ pub(super) fn record(statistics: &Statistics) {
             ("ringcached_namespace_used_bytes", stored.bytes),
             ("ringcached_namespace_min_bytes", bounds.min),
         ];
-        for (metric, size) in
-            sizes.into_iter().chain(bounds.max.map(|max| ("ringcached_namespace_max_bytes", max)))
-        {
+        let max = bounds.max.map(|max| ("ringcached_namespace_max_bytes", max));
+        let flash = statistics
+            .store
+            .flash()
+            .map(|_| ("ringcached_namespace_flash_bytes", stored.flash_bytes));
+        for (metric, size) in sizes.into_iter().chain(max).chain(flash) {
             gauge!(metric, "cache_namespace" => name()).set(size as f64);
         }
     }
@@ -96,6 +100,10 @@ fn describe() {
     describe_gauge!(
         "ringcached_namespace_used_bytes",
         "Memory that a namespace takes on this node"
+    );
+    describe_gauge!(
+        "ringcached_namespace_flash_bytes",
+        "Size of a namespace's values on this node's flash"
     );
     describe_gauge!(
         "ringcached_namespace_min_bytes",

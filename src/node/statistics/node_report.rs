@@ -1,6 +1,6 @@
 //! Makes the report of this node for operators, and for other nodes on their behalf.
 
-use super::namespaces;
+use super::{flash, namespaces};
 use crate::statistics::Statistics;
 use ringcached_cluster::ClusterSettings;
 use ringcached_os::ResidentMemory;
@@ -73,6 +73,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
             limit_bytes: statistics.memory.limit_bytes(),
             process_bytes: ResidentMemory::own().bytes(),
         },
+        flash: flash::report(statistics, &store.flash, now),
         connections: connections.current,
         connections_max: statistics.settings.connections_max as u64,
         traffic: recent.traffic().with_latencies(&latencies),

@@ -10,7 +10,7 @@ pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     listening(statistics, report);
     serving(statistics, report);
     memory(statistics, report);
-    external(report);
+    super::flash::settings(statistics, report);
     tls(statistics, report);
     report.all("num_napi_ids 0 memory_file (null) client_flags_size 4");
     limits(statistics, report);
@@ -89,15 +89,6 @@ fn memory(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     report.stat("worker_logbuf_size", 65_536);
     report.stat("read_buf_mem_limit", settings.buffers_bytes);
     report.all("track_sizes no inline_ascii_response no");
-}
-
-/// Reports the settings of memcached's external storage, which this node lacks.
-fn external(report: &mut StatsWriter<'_>) {
-    report.all(
-        "ext_item_size 512 ext_item_age 4294967295 ext_low_ttl 0 ext_recache_rate 2000 \
-         ext_wbuf_size 4194304 ext_compact_under 0 ext_drop_under 0 ext_max_sleep 1000000 \
-         ext_max_frag 0.80 slab_automove_freeratio 0.010 ext_drop_unread no",
-    );
 }
 
 fn tls(statistics: &Statistics, report: &mut StatsWriter<'_>) {

@@ -77,6 +77,7 @@ impl Client {
             node: 1,
             evicts: true,
             threads: 1,
+            flash: None,
         };
         let store = Store::new(&config, Timestamp::from_unix_ms(START_S * 1000));
         store.set_namespaces(&settings.namespaces.clone().into());

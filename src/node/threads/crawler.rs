@@ -1,11 +1,12 @@
 //! The background thread that removes expired items, carries out delayed flushes of prefixes,
-//! reports evictions and flushes to watchers, and runs the forecast.
+//! reports evictions and flushes to watchers, keeps the time for the flash file, and runs the forecast.
 
 use crate::forecast::Forecaster;
 use crate::statistics::Statistics;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
 use crate::wiring::NodeParts;
 use ringcached_calls::Peers;
+use ringcached_flash::{DiskFault, DiskTrouble, TICKS_PER_S};
 use ringcached_protocol::item::{Timestamp, UriEncoded, Version};
 use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
 use ringcached_replication::Flushes;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 /// Maximum items that one step of the crawler visits: well under a millisecond.
 const CRAWL_STEP_ITEMS: u64 = 2_000;
@@ -34,7 +35,7 @@ pub(crate) struct CrawlerThread {
 }
 
 /// Rounds per second. Many short rounds disturb requests less than a long one.
-const ROUNDS_PER_S: u32 = 10;
+const ROUNDS_PER_S: u32 = TICKS_PER_S as u32;
 
 /// Rounds between two searches for large values.
 const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
@@ -46,6 +47,7 @@ impl CrawlerThread {
             forecaster: Forecaster::new(node),
             announced: AnnouncedFlushes::default(),
             has_logged_eviction: false,
+            disk_fault: None,
             rounds: 0,
             store: Arc::clone(&node.replication.store),
             clock: Arc::clone(&node.replication.clock),
@@ -66,6 +68,8 @@ struct Crawler {
     forecaster: Forecaster,
     announced: AnnouncedFlushes,
     has_logged_eviction: bool,
+    /// The fault of the flash file that was logged last, until it is over.
+    disk_fault: Option<DiskFault>,
     /// Since the last search for large values.
     rounds: u32,
     store: Arc<Store>,
@@ -94,6 +98,10 @@ impl Crawler {
     }
 
     fn round(&mut self, now: Timestamp) {
+        if let Some(flash) = self.store.flash() {
+            flash.tick();
+            log_disk_trouble(flash.log().trouble(), &mut self.disk_fault);
+        }
         self.flushes.run_due(now);
         remove_expired(&self.store, now);
         self.report_evictions(now);
@@ -151,6 +159,18 @@ impl AnnouncedFlushes {
             });
         }
         *self = latest;
+    }
+}
+
+/// Logs a fault that is worse than the one before, and the end of all faults.
+fn log_disk_trouble(trouble: Option<DiskTrouble>, logged: &mut Option<DiskFault>) {
+    match trouble {
+        Some(trouble) if Some(trouble.fault) > *logged => {
+            *logged = Some(trouble.fault);
+            warn!("flash file: {trouble}. The items on it may miss, or be read from other nodes");
+        }
+        None if logged.take().is_some() => info!("flash file: the disk has worked for a minute"),
+        _ => {}
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | 64 | header: `ringwarm`, format, origin, time of writing, last flush, checksum |
 //! | … | a chunk with the namespaces, as text |
+//! | … | a chunk with the seal of the flash file (8) and the head of its log (8) |
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
 //! | … | chunks of the floors of flushed prefixes |
@@ -15,8 +16,10 @@
 //! | 16 | the end: the head of an empty chunk |
 //!
 //! A chunk consists of the length of its items in bytes (4 bytes), their number (4), a checksum
-//! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value. All numbers
-//! are little-endian. A chunk that claims no items has slots instead: for each, its number (4) and
+//! (8), and the items. An item consists of an [`ItemHead`] with the key, and the value or its
+//! position on flash (8). All numbers are little-endian.
+//!
+//! A chunk that claims no items has slots instead: for each, its number (4) and
 //! the highest version that was forgotten in it (8). One that claims [`PREFIX_FLOORS`] items has
 //! floors: for each, its version (8), the length of its prefix (1) and the prefix. The other
 //! kinds are marked in the same way. A node without a cluster writes only items and its outbox.
@@ -29,6 +32,7 @@ use ringcached_protocol::item::{
     VERSION_UNIX_MS_MAX, Version,
 };
 use ringcached_ring::NodeId;
+use ringcached_store::Extent;
 use std::io;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -59,6 +63,7 @@ pub(super) const REMOVALS: u32 = u32::MAX - 4;
 pub(super) const RING: u32 = u32::MAX - 5;
 pub(super) const MEMBER: u32 = u32::MAX - 6;
 pub(super) const OUTDATED_SEEDS: u32 = u32::MAX - 7;
+pub(super) const FLASH: u32 = u32::MAX - 8;
 
 const HAS_CLUSTER: u32 = 1;
 const HAS_NODE: u32 = 2;
@@ -67,7 +72,11 @@ const TOMBSTONE: u8 = 1;
 const STALE: u8 = 2;
 const WON: u8 = 4;
 const FETCHED: u8 = 8;
-const ITEM_FLAGS: u8 = TOMBSTONE | STALE | WON | FETCHED;
+const ON_FLASH: u8 = 16;
+const ITEM_FLAGS: u8 = TOMBSTONE | STALE | WON | FETCHED | ON_FLASH;
+
+/// No disk takes this many bytes in its life, and a log can go on from here for as long again.
+const FLASH_POSITION_MAX: u64 = 1 << 62;
 
 /// The node whose memory a file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,6 +249,8 @@ pub(super) struct Item<'a> {
     pub(super) copied: ReplicatedItem<'a>,
     /// Whether clients have read the item since it was written.
     pub(super) is_fetched: bool,
+    /// The place of the value, if that is on flash. The one in `copied` is empty then.
+    pub(super) extent: Option<Extent>,
 }
 
 /// An item without its value, which follows in the file.
@@ -269,6 +280,14 @@ impl ItemHead<'_> {
         into.extend(meta.age_ms.to_le_bytes());
         into.extend(key.bytes());
     }
+
+    /// Appends the whole item, if its value is at this position on flash.
+    pub(super) fn append_on_flash(&self, position: u64, into: &mut Vec<u8>) {
+        let start = into.len();
+        self.append(into);
+        into[start] |= ON_FLASH;
+        into.extend(position.to_le_bytes());
+    }
 }
 
 /// Reads the next item of a chunk, and advances `rest` behind it. None if the bytes are invalid.
@@ -281,7 +300,9 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let cas = u64(rest)?;
     let age_ms = u32(rest)?;
     let key = Key::new(split(rest, usize::from(key_len))?).ok()?;
-    let value = split(rest, value_len)?;
+    let position = if item_flags & ON_FLASH == 0 { None } else { Some(flash_position(rest)?) };
+    let extent = position.map(|position| Extent { position, len: value_len });
+    let value = split(rest, if extent.is_some() { 0 } else { value_len })?;
     let is_tombstone = item_flags & TOMBSTONE != 0;
     if item_flags & !ITEM_FLAGS != 0 || is_tombstone && value_len > 0 {
         return None;
@@ -289,7 +310,16 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     let recache = RecacheState { stale: item_flags & STALE != 0, won: item_flags & WON != 0 };
     let body = (!is_tombstone).then_some(ReplicatedBody { flags, cas, age_ms, recache, value });
     let copied = ReplicatedItem { version, expiry, body };
-    Some(Item { key, copied, is_fetched: item_flags & FETCHED != 0 })
+    Some(Item { key, copied, is_fetched: item_flags & FETCHED != 0, extent })
+}
+
+/// Reads the seal of a flash file and the head of its log, and advances `rest` behind them.
+pub(super) fn flash_log(rest: &mut &[u8]) -> Option<(u64, u64)> {
+    Some((u64(rest)?, flash_position(rest)?))
+}
+
+fn flash_position(rest: &mut &[u8]) -> Option<u64> {
+    u64(rest).filter(|&position| position <= FLASH_POSITION_MAX)
 }
 
 /// Bytes of one slot in a chunk of what was forgotten.
@@ -402,9 +432,9 @@ mod tests {
         let mut rest = &bytes[..];
         let body = ReplicatedBody { flags: 70_000, cas: 12, age_ms: 34, recache, value: b"v\r\n" };
         let copied = ReplicatedItem { version, expiry, body: Some(body) };
-        assert_eq!(item(&mut rest), Some(Item { key, copied, is_fetched: true }));
+        assert_eq!(item(&mut rest), Some(Item { key, copied, is_fetched: true, extent: None }));
         let copied = ReplicatedItem { body: None, ..copied };
-        assert_eq!(item(&mut rest), Some(Item { key, copied, is_fetched: true }));
+        assert_eq!(item(&mut rest), Some(Item { key, copied, is_fetched: true, extent: None }));
         assert!(rest.is_empty() && item(&mut rest).is_none());
         bytes[0] |= 0x80;
         assert!(item(&mut &bytes[..]).is_none(), "an unknown flag");

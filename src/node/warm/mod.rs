@@ -160,13 +160,14 @@ impl WarmRestart {
         file: WarmFile,
         layout: &Layout,
         cluster: Option<&ClusterConfig>,
+        flash_seal: Option<u64>,
         now: Timestamp,
         empty: impl Fn() -> Store,
     ) -> io::Result<LoadedMemory> {
         let WarmFile { path, node } = file;
         let origin = FileOrigin { cluster: cluster.map(|_| layout_fingerprint(layout)), node };
         let joins = cluster.is_some_and(|cluster| !cluster.join.is_empty());
-        let wanted = Requirements { origin, joins, seed: layout.seed, now };
+        let wanted = Requirements { origin, joins, seed: layout.seed, flash_seal, now };
         let draft = DraftFile::open(&path)?;
         let started = Instant::now();
         let mut store = empty();
@@ -299,13 +300,19 @@ fn open(path: &Path) -> Result<Option<(BufReader<File>, u64)>, ReadError> {
 }
 
 fn read_summary(path: &Path, read_in: &ReadIn, took: Duration) -> String {
-    let ReadIn { items, expired, refused, bytes, .. } = read_in;
+    let ReadIn { items, expired, refused, without_flash, bytes, .. } = read_in;
+    let without_flash = match without_flash {
+        0 => String::new(),
+        items => format!(
+            ", {items} left out because the flash file is missing, has another size or was used since"
+        ),
+    };
     let refused = match refused {
         0 => String::new(),
         refused => format!(", {refused} refused"),
     };
     format!(
-        "warm file {} read: {items} items, {bytes} bytes, {} ms, {expired} expired{refused}",
+        "warm file {} read: {items} items, {bytes} bytes, {} ms, {expired} expired{refused}{without_flash}",
         path.display(),
         took.as_millis()
     )

@@ -3,18 +3,20 @@
 
 use super::SavedClusterState;
 use super::format::{
-    BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FileHeader,
+    BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FLASH, FileHeader,
     FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS,
-    REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, forgotten, item,
+    REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, flash_log, forgotten, item,
 };
+use ringcached_flash::TICKS_PER_S;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_replication::decode_floors;
 use ringcached_ring::{NODES_MAX, RING_BYTES_MAX, Ring};
-use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store};
+use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store, StoreFlash, WritePace};
 use ringcached_wire::SavedOutbox;
 use std::io::Read;
-use std::mem;
+use std::time::Duration;
+use std::{mem, thread};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes that are read at a time to skip an item that is larger than the limit.
@@ -28,6 +30,8 @@ pub(super) struct Requirements {
     pub(super) joins: bool,
     /// The seed of the store's key hashes.
     pub(super) seed: u64,
+    /// The seal that the flash file had at the start. Values on flash only count if the file names it.
+    pub(super) flash_seal: Option<u64>,
     pub(super) now: Timestamp,
 }
 
@@ -40,6 +44,8 @@ pub(super) struct ReadIn {
     pub(super) expired: u64,
     /// Items that the store does not accept.
     pub(super) refused: u64,
+    /// Items whose values were on another flash file than the one that the node has now.
+    pub(super) without_flash: u64,
     /// The size of the file in bytes.
     pub(super) bytes: u64,
     pub(super) outbox: Option<SavedOutbox>,
@@ -64,7 +70,9 @@ pub(super) fn read(
     }
     let remaining = bytes.saturating_sub(HEADER_BYTES as u64);
     let mut reading = Reading::new(from, remaining, &header, wanted, store);
-    while reading.chunk()? {}
+    while reading.chunk()? {
+        wait_for_disk(store);
+    }
     if !reading.ring.is_empty() {
         let is_ours = |ring: &Ring| {
             ring.layout().seed == wanted.seed && ring.layout().slots() == store.replica().slots()
@@ -87,6 +95,17 @@ pub(super) fn read(
         store.flushes().flush(header.written.min(wanted.now).after_ms(in_ms), wanted.now);
     }
     Ok(ReadIn { bytes, ..reading.read_in })
+}
+
+/// If the items need more memory than there is, they must not come faster than the flash file takes them. The
+/// wait ends if the disk hangs or fails.
+fn wait_for_disk(store: &Store) {
+    while let Some(flash) = store.flash()
+        && flash.log().backlog(WritePace::Client).is_some()
+    {
+        thread::sleep(Duration::from_secs(1) / TICKS_PER_S as u32);
+        flash.tick();
+    }
 }
 
 impl Requirements {
@@ -118,6 +137,8 @@ pub(super) struct Reading<'a, R> {
     pub(super) body: Vec<u8>,
     wanted: &'a Requirements,
     store: &'a Store,
+    /// The store's flash, once it is known to be the one that the file was written with.
+    flash: Option<StoreFlash<'a>>,
     read_in: ReadIn,
     ring: Vec<u8>,
     epochs: Vec<u8>,
@@ -144,6 +165,7 @@ impl<'a, R: Read> Reading<'a, R> {
             body,
             wanted,
             store,
+            flash: None,
             read_in,
             ring: Vec::new(),
             epochs: Vec::new(),
@@ -218,6 +240,14 @@ impl<'a, R: Read> Reading<'a, R> {
             OUTDATED_SEEDS => {
                 self.read_in.cluster.members.replace_seeds = mem::take(&mut body) == [1];
             }
+            FLASH => {
+                let (seal, head) = flash_log(&mut body)?;
+                let is_unused = |flash: &StoreFlash<'_>| flash.log().head() == 0;
+                if self.wanted.flash_seal == Some(seal) {
+                    self.flash = self.store.flash().filter(is_unused);
+                    self.flash?.log().resume(head);
+                }
+            }
             EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {
                 while !body.is_empty() {
@@ -253,23 +283,34 @@ impl<'a, R: Read> Reading<'a, R> {
     }
 
     fn store_item(&mut self, item: &Item<'_>) {
-        let &Item { key, copied, is_fetched } = item;
+        let &Item { key, copied, is_fetched, extent } = item;
         let now = self.wanted.now;
         let is_item = u64::from(copied.body.is_some());
         let expiry = copied.expiry.by_other_clock(self.written, self.written.min(now));
         let copied = ReplicatedItem { expiry, ..copied };
         let key = HashedKey::new(self.wanted.seed, key);
+        let replica = self.store.replica();
+        let forget = || replica.forgotten().raise(replica.slot(key.hash), copied.version);
         if copied.expiry.has_passed(now) {
-            let replica = self.store.replica();
-            replica.forgotten().raise(replica.slot(key.hash), copied.version);
             self.read_in.expired += is_item;
-            return;
+            return forget();
         }
-        match self.store.replica().merge(key, now, &copied) {
+        let outcome = match (extent, self.flash) {
+            (None, _) => replica.merge(key, now, &copied),
+            (Some(extent), Some(flash)) => flash.restore(key, now, &copied, extent),
+            (Some(_), None) => {
+                self.read_in.without_flash += is_item;
+                return forget();
+            }
+        };
+        match outcome {
             MergeOutcome::Stored => self.read_in.items += is_item,
             // The item was flushed.
             MergeOutcome::Outdated | MergeOutcome::Late => {}
-            MergeOutcome::NoRoom | MergeOutcome::InvalidVersion => self.read_in.refused += is_item,
+            MergeOutcome::NoRoom | MergeOutcome::InvalidVersion => {
+                self.read_in.refused += is_item;
+                forget();
+            }
         }
         if is_fetched {
             // The store keeps items longer that were read once, so this restores their advantage.

@@ -22,7 +22,7 @@ pub fn read_warm_file(
     now: Timestamp,
 ) -> Option<(Option<Ring>, Option<EpochReport>, Option<SavedOutbox>)> {
     let origin = FileHeader::read(&file[..file.len().min(HEADER_BYTES)]).ok()?.origin;
-    let wanted = Requirements { origin, joins: false, seed, now };
+    let wanted = Requirements { origin, joins: false, seed, flash_seal: Some(0), now };
     let read_in = read(file, file.len() as u64, &wanted, store).ok()?;
     Some((read_in.cluster.ring, read_in.cluster.epochs, read_in.outbox))
 }
@@ -41,7 +41,16 @@ pub fn write_warm_file(
     let header = FileHeader { origin, written: now, floor, flush_at: None };
     let exporter = &Exporter::of_new_values();
     let members = &SavedMembers::default();
-    let contents = WarmContents { store, exporter, outbox, ring, members, epochs, removals: &[] };
+    let contents = WarmContents {
+        store,
+        exporter,
+        outbox,
+        ring,
+        members,
+        epochs,
+        removals: &[],
+        flash_seal: Some(0),
+    };
     let mut file = Vec::new();
     // Writing to memory does not fail.
     let _ = write(contents, &header, now, now, |_| true, || false, &mut file);

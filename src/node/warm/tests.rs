@@ -40,6 +40,7 @@ fn store_of(seed: u64, item_bytes_max: usize) -> Store {
         node: 1,
         evicts: true,
         threads: 1,
+        flash: None,
     };
     Store::new(&config, NOW)
 }
@@ -114,7 +115,7 @@ fn written(store: &Store) -> Vec<u8> {
 }
 
 fn wanted(now: Timestamp) -> Requirements {
-    Requirements { origin: ALONE, joins: false, seed: SEED, now }
+    Requirements { origin: ALONE, joins: false, seed: SEED, flash_seal: None, now }
 }
 
 static NEW_VALUES: Exporter<'_> = Exporter::of_new_values();
@@ -128,6 +129,7 @@ fn only(store: &Store) -> WarmContents<'_> {
         members: &NO_MEMBERS,
         epochs: None,
         removals: &[],
+        flash_seal: None,
     }
 }
 
@@ -147,6 +149,7 @@ fn all_items_are_read_as_they_were_written() {
         items: 4,
         expired: 0,
         refused: 0,
+        without_flash: 0,
         bytes: bytes.len() as u64,
         cluster: SavedClusterState::default(),
         outbox: None,
@@ -218,6 +221,7 @@ fn the_bytes_of_a_warm_file_never_change() {
         members: &NO_MEMBERS,
         epochs: Some(&epochs),
         removals: b"keys",
+        flash_seal: None,
     };
     let mut bytes = Vec::new();
     write(contents, &header, NOW, NOW, |_| true, || false, &mut bytes).unwrap();
@@ -520,7 +524,7 @@ impl Folder {
     fn begin(&self) -> io::Result<LoadedMemory> {
         let file = WarmFile { path: self.file(), node: None };
         let layout = Layout { seed: SEED, ..Layout::default() };
-        WarmRestart::begin(file, &layout, None, NOW, empty)
+        WarmRestart::begin(file, &layout, None, None, NOW, empty)
     }
 
     /// Writes the memory of a node that ends.
@@ -620,7 +624,7 @@ fn two_nodes_never_share_a_file() {
     drop(first);
     assert!(folder.begin().is_ok());
     let nowhere = WarmFile { path: folder.0.path().join("no/such/folder"), node: None };
-    let why = WarmRestart::begin(nowhere, &Layout::default(), None, NOW, empty).unwrap_err();
+    let why = WarmRestart::begin(nowhere, &Layout::default(), None, None, NOW, empty).unwrap_err();
     assert!(why.to_string().contains("cannot open"), "{why}");
 }
 

@@ -1,8 +1,9 @@
 //! Writes the items in the memory to a warm file.
 
 use super::format::{
-    ChecksumSeeds, ChunkHead, EPOCHS, FORGOTTEN_BYTES, FileHeader, ItemHead, MEMBER, NAMESPACES,
-    OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES, append_forgotten,
+    ChecksumSeeds, ChunkHead, EPOCHS, FLASH, FORGOTTEN_BYTES, FileHeader, ItemHead, MEMBER,
+    NAMESPACES, OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS, REMOVALS, RING, WARM_CHUNK_BYTES,
+    append_forgotten,
 };
 use ringcached_control::SavedMembers;
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
@@ -25,6 +26,8 @@ pub(crate) struct WarmContents<'a> {
     pub(crate) epochs: Option<&'a EpochReport>,
     /// The encoded pending removals.
     pub(crate) removals: &'a [u8],
+    /// The seal of the flash file, if the store has one.
+    pub(crate) flash_seal: Option<u64>,
 }
 
 /// The outcome of writing a file.
@@ -41,7 +44,7 @@ pub(super) struct WrittenFile {
 /// The current time is given by the node's clock and by the wall clock, because the next process
 /// reads the file by the wall clock. Writing stops early once `is_cut_short` returns true.
 pub(super) fn write(
-    WarmContents { store, exporter, outbox, ring, members, epochs, removals }: WarmContents<'_>,
+    WarmContents { store, exporter, outbox, ring, members, epochs, removals, flash_seal }: WarmContents<'_>,
     header: &FileHeader,
     now: Timestamp,
     by_wall: Timestamp,
@@ -62,6 +65,9 @@ pub(super) fn write(
         // With the line break, an empty list doesn't end the file.
         writing.chunk_of(NAMESPACES, &[format!("{}\n", store.namespaces().list()).as_bytes()])?;
     }
+    if let Some((seal, flash)) = flash_seal.zip(store.flash()) {
+        writing.chunk_of(FLASH, &[&seal.to_le_bytes(), &flash.log().head().to_le_bytes()])?;
+    }
     let mut walk = FullWalk::default();
     let mut has_more = true;
     while has_more {
@@ -70,6 +76,7 @@ pub(super) fn write(
             let slot = store.replica().slot(hash);
             if outcome.is_ok()
                 && keeps(slot)
+                && !is_unwritten(store, found)
                 && let Some(found) = exporter.export(slot, found).whole()
             {
                 let mut meta = found.meta();
@@ -116,6 +123,11 @@ pub(super) fn write(
     Ok(writing.written)
 }
 
+/// Whether the value of an item was on its way to a disk that has stopped taking writes.
+fn is_unwritten(store: &Store, item: &StoredItem<'_>) -> bool {
+    item.extent().zip(store.flash()).is_some_and(|(extent, flash)| flash.log().is_queued(extent))
+}
+
 /// A file that is being written.
 struct Writing<W, C> {
     to: W,
@@ -145,8 +157,10 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
             head.append(&mut bytes);
             return self.chunk_of(1, &[&bytes, value.as_ref()]);
         }
-        head.append(&mut self.body);
-        if is_item {
+        if let Some(extent) = found.extent() {
+            head.append_on_flash(extent.position, &mut self.body);
+        } else {
+            head.append(&mut self.body);
             found.append_value(&mut self.body);
         }
         self.items += 1;

@@ -118,6 +118,7 @@ pub(super) fn text(
         AdminCommand::MemoryLimit { .. }
         | AdminCommand::Slabs(_)
         | AdminCommand::Lru(_)
+        | AdminCommand::Extstore(_)
         | AdminCommand::Crawler(_)
         | AdminCommand::Watch(_)
         | AdminCommand::RefreshCertificates

@@ -60,6 +60,10 @@ impl CopyBatch {
         self.current_until
     }
 
+    pub(crate) fn is_transfer(&self) -> bool {
+        self.is_transfer
+    }
+
     pub(crate) fn calls(&self) -> &[CopyCall] {
         &self.calls
     }
@@ -274,7 +278,9 @@ impl CopyCall {
         content: CopyContent,
     ) -> usize {
         let mut meta = item.meta();
-        let whole = if content == CopyContent::Whole { item.whole() } else { None };
+        // A value that has to be passed on was loaded. Otherwise it is as if the receiver had evicted it.
+        let whole =
+            item.whole().filter(|item| content == CopyContent::Whole && !item.is_on_flash());
         if whole.is_none() {
             meta.version = meta.version.predecessor();
         }

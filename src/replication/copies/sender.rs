@@ -40,7 +40,9 @@ impl CopySender<'_> {
             let current_until =
                 batch.current_until().unwrap_or_else(|| store.versions().delivered_until(now)).0;
             let receipts = copies.receipts();
-            let copies = Replicate { call, floor, current_until, sequence, items, receipts };
+            let is_transfer = batch.is_transfer();
+            let copies =
+                Replicate { call, floor, current_until, sequence, is_transfer, items, receipts };
             send_message(link, &Message::Replicate(copies), &large_values)
         });
     }

@@ -143,7 +143,7 @@ fn a_bridge_gives_no_term_for_the_mirror_of_a_contested_value() {
     let (request, _) = command.translate(value, now);
     let term_ms = || {
         let mirror = MirrorRequest { version: 0, wants_term: true };
-        let mut replies = ReplyBuilder::new(&worker, Role::Primary, 100);
+        let mut replies = ReplyBuilder::new(&worker, Role::Primary, 100, None);
         let reply = replies.execute_for_mirror(&request, None, REPLICA, mirror);
         let Reply::ForMirror(_, _, terms) = reply else { panic!("the item was not found") };
         terms.term_ms
@@ -171,7 +171,7 @@ fn appends_to_a_large_value_are_postponed_while_its_copies_back_up() {
     let executed_appends = |room_bytes| {
         let _batch = scene.worker.begin_batch();
         let append = || {
-            ReplyBuilder::new(&scene.worker, Role::Primary, room_bytes)
+            ReplyBuilder::new(&scene.worker, Role::Primary, room_bytes, None)
                 .execute(&request, None, None)
         };
         (0..10).position(|_| matches!(append(), Reply::Postponed { value_len: LEN }))

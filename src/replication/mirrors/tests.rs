@@ -30,6 +30,7 @@ impl Scene {
             node: 1,
             evicts: true,
             threads: 1,
+            flash: None,
         };
         let mirrors = Arc::default();
         Self {

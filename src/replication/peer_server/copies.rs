@@ -1,8 +1,10 @@
 //! Stores the copies that other nodes send, for a write or in a slot sync.
 
+use super::disk_waits::DiskWaits;
 use crate::flushes::Flushes;
 use crate::worker::Worker;
 use crate::worker::executor::Executor;
+use crate::worker::flash_wait::FlashWait;
 use ringcached_calls::respond;
 use ringcached_cluster::{OnRing, PlacedKey};
 use ringcached_links::Link;
@@ -12,7 +14,7 @@ use ringcached_protocol::item::{
 use ringcached_recovery::Trust;
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX};
+use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, WritePace};
 use ringcached_wire::{Ack, EncodedReceipt, Message, ReplicaItem, Replicate, SyncAnswer};
 use smallvec::SmallVec;
 use std::rc::Rc;
@@ -41,9 +43,22 @@ impl CopyReceiver {
         }
     }
 
-    pub(super) fn store_copies(&self, link: &Link, message: &Replicate<'_>, now: Timestamp) {
+    /// While the disk is falling behind, the answer is held back, which slows the sender down.
+    pub(super) fn store_copies(
+        &self,
+        link: &Arc<Link>,
+        message: &Replicate<'_>,
+        disk_waits: &mut DiskWaits,
+        now: Timestamp,
+    ) {
         let (outcome, late) = self.store_all(link, message, now);
-        respond(link, &outcome.answer(message.call, &late));
+        let answer = &outcome.answer(message.call, &late);
+        let pace = if message.is_transfer { WritePace::Background } else { WritePace::Client };
+        let lengths = message.items.iter().filter_map(|item| Some(item.body?.value.len()));
+        let wait = FlashWait::for_backlog(&self.worker, pace, || lengths.max().unwrap_or(0));
+        if wait.is_none_or(|wait| disk_waits.add(&self.worker, link, answer, wait).is_some()) {
+            respond(link, answer);
+        }
     }
 
     /// Returns the worst outcome, and the encoded hashes of the late copies.
@@ -70,6 +85,7 @@ impl CopyReceiver {
         let source = CopySource {
             current_until: Version(message.current_until),
             has_current_expiry: !self.worker.router().is_syncing(link.node()),
+            is_transfer: message.is_transfer,
         };
         let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
         let seed = self.worker.router().seed();

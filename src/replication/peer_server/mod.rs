@@ -2,12 +2,16 @@
 //! straight to [`Rpc::take_reply`](ringcached_calls::Rpc::take_reply).
 
 mod copies;
+mod disk_waits;
+mod jobs;
 mod requests;
 
 use crate::cluster_clock::ClusterClock;
 use crate::flushes::Flushes;
 use crate::namespaces::Namespaces;
 use crate::peer_server::copies::CopyReceiver;
+use crate::peer_server::disk_waits::DiskWaits;
+use crate::peer_server::jobs::NotifyLane;
 use crate::peer_server::requests::RequestServer;
 use crate::repair::Repairs;
 use crate::repair::recent_reads::ReadSharing;
@@ -34,6 +38,7 @@ use std::sync::Arc;
 pub struct PeerServer {
     requests: RequestServer,
     copies: CopyReceiver,
+    disk_waits: DiskWaits,
     reads: ReadSharing,
     refills: Refills,
     inspector: Arc<dyn Inspector>,
@@ -75,7 +80,9 @@ impl PeerServer {
         inspector: Arc<dyn Inspector>,
         notify: impl Fn() + Send + Sync + 'static,
     ) -> Self {
+        let notify: &NotifyLane = &(Arc::new(notify) as _);
         Self {
+            disk_waits: DiskWaits::new(notify),
             requests: RequestServer::new(
                 worker,
                 &parts.cluster_clock,
@@ -119,8 +126,17 @@ impl PeerServer {
         let _batch = self.worker.begin_batch();
         let now = self.worker.now();
         match message {
-            Message::Execute(requests) => self.requests.execute(link, requests, now),
-            Message::Replicate(copies) => self.copies.store_copies(link, copies, now),
+            Message::Execute(requests) => {
+                let wait = self.requests.prepare(link, requests);
+                let loaded =
+                    wait.map(|wait| self.disk_waits.add(&self.worker, link, message, wait));
+                if !matches!(loaded, Some(None)) {
+                    self.requests.execute(link, requests, loaded.flatten().as_deref(), now);
+                }
+            }
+            Message::Replicate(copies) => {
+                self.copies.store_copies(link, copies, &mut self.disk_waits, now);
+            }
             &Message::Invalidate(Invalidate { call, hashes }) => {
                 for hash in decode_words(hashes, REPLICATE_ITEMS_MAX)? {
                     self.worker.mirrors().invalidate(KeyHash(hash));
@@ -170,10 +186,32 @@ impl PeerServer {
         Ok(Served::Done)
     }
 
-    /// Sends the replies whose copies were acknowledged, or are overdue.
+    /// Sends the replies whose copies were acknowledged or are overdue, and goes on with the calls that have
+    /// waited for the disk.
     #[inline]
     pub fn finish_jobs(&mut self) {
+        if !self.disk_waits.is_empty() {
+            self.finish_disk_waits();
+        }
         self.requests.finish_jobs();
+    }
+
+    #[inline(never)]
+    fn finish_disk_waits(&mut self) {
+        for ended in self.disk_waits.take_ended(&self.worker) {
+            let _batch = self.worker.begin_batch();
+            match &ended.message() {
+                Message::Execute(requests) => {
+                    self.requests.execute(
+                        &ended.link,
+                        requests,
+                        Some(&ended.wait),
+                        self.worker.now(),
+                    );
+                }
+                answer => respond(&ended.link, answer),
+            }
+        }
     }
 
     fn flush(&self, link: &Link, Flush { call, floors, proposal }: Flush<'_>) {

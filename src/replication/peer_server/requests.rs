@@ -1,21 +1,20 @@
 //! Executes the requests that other nodes forward, and replies once their copies are acknowledged.
 
+use super::jobs::{Jobs, NotifyLane};
 use crate::cluster_clock::ClusterClock;
 use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
+use crate::worker::flash_wait::FlashWait;
 use crate::worker::replies::{PendingReplies, ReplyBuilder};
 use ringcached_calls::{Replies, Timer, respond, room_on_link};
 use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
-use ringcached_sync::Locked;
 use ringcached_telemetry::{Delays, RequestStats};
-use ringcached_wire::{Execute, Message, Reply};
+use ringcached_wire::{Execute, ForwardedRequest, Message, Reply};
 use smallvec::SmallVec;
-use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
-use std::task::{Wake, Waker};
+use std::sync::Arc;
 
 /// The forwarded requests of one lane.
 pub(super) struct RequestServer {
@@ -23,12 +22,9 @@ pub(super) struct RequestServer {
     cluster_clock: ClusterClock,
     stats: Arc<RequestStats>,
     delays: Arc<Delays>,
-    jobs: BTreeMap<u64, Box<Job>>,
+    jobs: Jobs<Box<Job>>,
     /// The bytes of all replies that wait for acknowledgements.
     jobs_bytes: usize,
-    next_job: u64,
-    /// Jobs whose wait has ended.
-    ready: Arc<ReadyJobs>,
 }
 
 /// The executed requests of one call, whose replies wait until their copies are acknowledged.
@@ -40,65 +36,63 @@ struct Job {
     _timer: Timer,
 }
 
-struct ReadyJobs {
-    jobs: Mutex<SmallVec<[u64; 8]>>,
-    /// Called for each job that becomes ready.
-    notify: Box<dyn Fn() + Send + Sync>,
-}
-
-struct JobWaker {
-    ready: Arc<ReadyJobs>,
-    job: u64,
-}
-
-impl Wake for JobWaker {
-    fn wake(self: Arc<Self>) {
-        self.ready.jobs.locked().push(self.job);
-        (self.ready.notify)();
-    }
-}
-
 impl RequestServer {
     pub(super) fn new(
         worker: &Rc<Worker>,
         cluster_clock: &ClusterClock,
         stats: &Arc<RequestStats>,
         delays: &Arc<Delays>,
-        notify: impl Fn() + Send + Sync + 'static,
+        notify: &NotifyLane,
     ) -> Self {
-        let ready = Arc::new(ReadyJobs { jobs: Mutex::default(), notify: Box::new(notify) });
         Self {
             worker: Rc::clone(worker),
             cluster_clock: cluster_clock.clone(),
             stats: Arc::clone(stats),
             delays: Arc::clone(delays),
-            jobs: BTreeMap::new(),
+            jobs: Jobs::new(notify),
             jobs_bytes: 0,
-            next_job: 0,
-            ready,
         }
     }
 
-    pub(super) fn execute(&mut self, link: &Arc<Link>, message: &Execute<'_>, now: Timestamp) {
+    /// Begins to load the values that a call needs from flash.
+    #[inline]
+    pub(super) fn prepare(&self, link: &Link, message: &Execute<'_>) -> Option<Box<FlashWait>> {
+        let worker = &*self.worker;
+        worker.store().flash()?;
+        let requests =
+            message.requests.iter().map(|&ForwardedRequest { key, op, wanted, tag, .. }| {
+                (Request { key: worker.router().hashed(key), op, wanted }, tag)
+            });
+        FlashWait::begin(worker, requests, self.room_on(link).min(message.room_bytes as usize))
+    }
+
+    fn room_on(&self, link: &Link) -> usize {
+        room_on_link(link, self.jobs_bytes, self.worker.store().item_bytes_max())
+    }
+
+    pub(super) fn execute(
+        &mut self,
+        link: &Arc<Link>,
+        message: &Execute<'_>,
+        loaded: Option<&FlashWait>,
+        now: Timestamp,
+    ) {
         if !self.may_execute(link, message, now) {
             let mut replies = Replies::default();
             message.requests.iter().for_each(|_| replies.push(Reply::Refused));
             return replies.send(link, message.call);
         }
-        let replies = self.run(link, message, now);
-        let number = self.next_job;
-        let waker = replies.copies().map(|_| self.waker(number));
+        let replies = self.run(link, message, loaded, now);
+        let waker = replies.copies().map(|_| self.jobs.next_waker());
         let Some(waker) = waker.filter(|waker| !replies.is_over(waker)) else {
             return replies.into_replies(self.worker.rpc().peers()).send(link, message.call);
         };
-        self.next_job += 1;
         self.jobs_bytes += replies.value_bytes();
         let due = now.after_ms(replica_wait_ms(self.worker.rpc().deadline_ms()));
         let timer = Timer::new(self.worker.rpc().timers());
         timer.set(due, &waker);
         let link = Arc::clone(link);
-        self.jobs
-            .insert(number, Box::new(Job { link, call: message.call, replies, _timer: timer }));
+        self.jobs.add(Box::new(Job { link, call: message.call, replies, _timer: timer }));
     }
 
     /// Whether this node may execute the requests of a call at all.
@@ -112,10 +106,17 @@ impl RequestServer {
     }
 
     /// Executes and counts the requests of a call.
-    fn run(&self, link: &Link, message: &Execute<'_>, now: Timestamp) -> PendingReplies {
+    fn run(
+        &self,
+        link: &Link,
+        message: &Execute<'_>,
+        loaded: Option<&FlashWait>,
+        now: Timestamp,
+    ) -> PendingReplies {
         let worker = &*self.worker;
-        let mut replies = ReplyBuilder::new(worker, message.role, message.room_bytes as usize);
-        replies.limit_values(room_on_link(link, self.jobs_bytes, worker.store().item_bytes_max()));
+        let mut replies =
+            ReplyBuilder::new(worker, message.role, message.room_bytes as usize, loaded);
+        replies.limit_values(self.room_on(link));
         let accounting = Accounting::of_peers(worker);
         let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
         let seed = worker.router().seed();
@@ -145,7 +146,10 @@ impl RequestServer {
                     Reply::Failed(failure) => {
                         accounting.record_failure(&request, Dialect::Classic, failure);
                     }
-                    Reply::Refused | Reply::Unconfirmed | Reply::Postponed { .. } => {}
+                    Reply::Refused
+                    | Reply::Unconfirmed
+                    | Reply::Postponed { .. }
+                    | Reply::Unreadable => {}
                 }
                 if let Some(requests) = after_first.take() {
                     replies.expect(requests);
@@ -158,14 +162,12 @@ impl RequestServer {
     /// Sends the replies whose copies were acknowledged, or are overdue.
     pub(super) fn finish_jobs(&mut self) {
         if self.jobs.is_empty() {
-            return self.ready.jobs.locked().clear();
+            return self.jobs.clear_woken();
         }
         let now = self.worker.clock().now();
         self.worker.rpc().timers().fire_due(now);
-        let ready = std::mem::take(&mut *self.ready.jobs.locked());
-        for number in ready {
-            let Some(job) = self.jobs.remove(&number) else { continue };
-
+        for number in self.jobs.take_woken() {
+            let Some(job) = self.jobs.remove(number) else { continue };
             self.jobs_bytes -= job.replies.value_bytes();
             self.record_wait(&job.replies, now);
             job.replies.into_replies(self.worker.rpc().peers()).send(&job.link, job.call);
@@ -182,10 +184,6 @@ impl RequestServer {
         {
             self.delays.record_replica_wait(self.worker.number(), replica, waited, now);
         }
-    }
-
-    fn waker(&self, job: u64) -> Waker {
-        Waker::from(Arc::new(JobWaker { ready: Arc::clone(&self.ready), job }))
     }
 }
 
@@ -206,7 +204,7 @@ mod tests {
     use ringcached_protocol::item::{Failure, Outcome};
     use ringcached_protocol::memcache::{ItemRequest, Protocol};
     use ringcached_ring::NodeId;
-    use ringcached_wire::{FRAME_PREFIX_BYTES, ForwardedRequest, Role};
+    use ringcached_wire::{FRAME_PREFIX_BYTES, Role};
     use std::sync::atomic::AtomicU64;
 
     fn only_primary() -> Arc<ReplicationParts> {
@@ -247,6 +245,7 @@ mod tests {
             Reply::Failed(failure) => Failed(failure),
             Reply::Postponed { value_len } => Postponed(value_len),
             Reply::Refused | Reply::Unconfirmed => panic!("the only node is the primary"),
+            Reply::Unreadable => panic!("the node has no flash"),
             Reply::ForMirror(..) => panic!("no mirror was asked for"),
         };
         executed.replies.iter().map(summarise).collect()

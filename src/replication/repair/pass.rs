@@ -10,9 +10,11 @@ use crate::repair::Repairs;
 use crate::repair::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::worker::Worker;
 use ringcached_calls::{CallOutcome, Completion};
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::{HashedKey, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem};
+use ringcached_store::{
+    FlashLoad, FlashReadError, FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem, WorkerStore,
+};
 use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,6 +34,10 @@ const LISTS_MAX: usize = 64;
 /// Maximum bytes of items that are listed, and neither declined nor sent yet. That keeps a link of
 /// ten gigabits busy over 5 ms, and a verdict from getting old.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
+
+/// The most values that a pass loads from flash at a time, and their bytes. Clients' reads queue behind them.
+const LOADS_MAX: usize = 32;
+const LOAD_BYTES_MAX: usize = 512 << 10;
 
 /// How often a pass waits to send postponed items again.
 const POSTPONEMENTS_MAX: u8 = 2;
@@ -76,6 +82,11 @@ pub(super) struct Pass {
     is_scanned: bool,
     lists: VecDeque<SentList>,
     wanted: VecDeque<WantedItem>,
+    /// The wanted items whose values are being loaded from flash, and how many at the front have them.
+    loading: VecDeque<(WantedItem, FlashLoad)>,
+    loaded: usize,
+    /// The disk has too many reads to take another one until then.
+    disk_busy_until: Option<Timestamp>,
     sent: InFlight,
     /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
     resends_left: usize,
@@ -101,10 +112,18 @@ struct Entry {
     bytes: usize,
 }
 
+#[derive(Clone, Copy)]
 struct WantedItem {
     by: NodeId,
     entry: Entry,
     listed_at: Timestamp,
+}
+
+/// Why a wanted item is not in a batch.
+enum Unsent {
+    /// With its load, unless the disk is too busy for one.
+    OnFlash(Option<FlashLoad>),
+    Unreadable(FlashReadError),
 }
 
 impl WantedItem {
@@ -127,6 +146,9 @@ impl Pass {
             is_scanned: false,
             lists: VecDeque::new(),
             wanted: VecDeque::new(),
+            loading: VecDeque::new(),
+            loaded: 0,
+            disk_busy_until: None,
             sent: InFlight::default(),
             resends_left: 0,
             postponed_until: None,
@@ -187,7 +209,10 @@ impl Pass {
                 _ => self.worsen_outcome(node, TransferOutcome::Lost),
             }
         }
+        self.loaded = self.loading.iter().take_while(|(_, load)| load.is_over(waker)).count();
+        self.disk_busy_until.take_if(|until| worker.clock().now() > *until);
         let is_complete = self.is_scanned
+            && self.loading.is_empty()
             && self.lists.is_empty()
             && self.wanted.is_empty()
             && self.sent.is_empty();
@@ -245,7 +270,7 @@ impl Pass {
 
     /// Whether some items wait for a time, and not for an answer.
     pub(super) fn has_postponed(&self) -> bool {
-        self.postponed_until.is_some()
+        self.postponed_until.is_some() || self.disk_busy_until.is_some()
     }
 
     fn take_verdicts(&mut self, list: &SentList) {
@@ -265,7 +290,33 @@ impl Pass {
 
     /// Whether there is a message to send, and room for it.
     pub(super) fn can_send(&self) -> bool {
-        self.can_list() || !self.wanted.is_empty() && !self.sent.are_full()
+        self.can_list()
+            || !self.sent.are_full()
+                && (self.loaded > 0 || !self.wanted.is_empty() && self.can_load())
+    }
+
+    fn can_load(&self) -> bool {
+        let bytes: usize = self.loading.iter().map(|(_, load)| load.extent().len).sum();
+        self.loading.len() < LOADS_MAX && bytes < LOAD_BYTES_MAX && self.disk_busy_until.is_none()
+    }
+
+    /// The next item to send, with its load if it has had to wait for one.
+    fn next_wanted(
+        &mut self,
+        store: &WorkerStore,
+        taken: usize,
+    ) -> Option<(WantedItem, Option<FlashLoad>)> {
+        if self.loaded > 0 {
+            self.loaded -= 1;
+            return self.loading.pop_front().map(|(wanted, load)| (wanted, Some(load)));
+        }
+        if taken.is_multiple_of(PREFETCH_MAX) {
+            let next = self.wanted.iter().take(PREFETCH_MAX);
+            store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
+        }
+        let wanted = self.can_load().then(|| self.wanted.pop_front())??;
+        self.ahead_bytes -= wanted.entry.bytes;
+        Some((wanted, None))
     }
 
     fn can_list(&self) -> bool {
@@ -342,20 +393,17 @@ impl Pass {
     /// the same version.
     fn take_wanted(&mut self, worker: &Worker, now: Timestamp) -> BTreeMap<Version, CopyBatch> {
         let mut batches = BTreeMap::new();
-        let Some(first) = self.wanted.front() else { return batches };
+        let firsts = self.loading.iter().map(|(wanted, _)| wanted).chain(self.wanted.front());
+        let Some(listed_at) = firsts.map(|wanted| wanted.listed_at).min() else { return batches };
         // A node that does not serve may lack newer writes, and relies on the receiver's verdict.
-        let known_at = if worker.router().is_up_to_date(now) { now } else { first.listed_at };
+        let known_at = if worker.router().is_up_to_date(now) { now } else { listed_at };
         let store = worker.store();
         let fence = LazyCell::new(|| store.versions().fence(now));
         let exporter = worker.exporter();
         let mut repaired = 0;
-        for number in 0..self.wanted.len() {
-            if number % PREFETCH_MAX == 0 {
-                let next = self.wanted.iter().take(PREFETCH_MAX);
-                store.prefetch(&next.map(|wanted| wanted.entry.hash).collect::<Vec<_>>());
-            }
-            let Some(WantedItem { by, entry, .. }) = self.wanted.pop_front() else { break };
-            self.ahead_bytes -= entry.bytes;
+        for taken in 0.. {
+            let Some((wanted, load)) = self.next_wanted(store, taken) else { break };
+            let WantedItem { by, entry, .. } = wanted;
             let Some(part) = self.parts.get_mut(&by) else { continue };
             // The ring may have changed since the sync began.
             if !worker.router().receives_writes(entry.hash, worker.router().me()) {
@@ -377,6 +425,10 @@ impl Pass {
                 let mut content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
+                let item = &mut item.clone();
+                if item.is_on_flash() && content == CopyContent::Whole {
+                    fill(worker, HashedKey { key, hash: entry.hash }, item, load.as_ref())?;
+                }
                 let slot = store.replica().slot(entry.hash);
                 let item = exporter.export(slot, item);
                 if content == CopyContent::Whole && item.whole().is_none() {
@@ -386,15 +438,50 @@ impl Pass {
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }
                 batch.add_transferred(by, key.bytes(), item, content);
-                content
+                Ok(content)
             });
-            repaired += u64::from(added == Some(CopyContent::Whole) && part.is_periodic());
+            match added {
+                Some(Ok(CopyContent::Whole)) => repaired += u64::from(part.is_periodic()),
+                Some(Ok(CopyContent::Withheld)) | None => {}
+                Some(Err(Unsent::OnFlash(Some(load)))) => self.loading.push_back((wanted, load)),
+                Some(Err(Unsent::OnFlash(None))) => {
+                    self.wanted
+                        .push_front(WantedItem { entry: Entry { bytes: 0, ..entry }, ..wanted });
+                    self.disk_busy_until = Some(now);
+                }
+                // The disk may do better at the next attempt.
+                Some(Err(Unsent::Unreadable(FlashReadError::Failed))) => {
+                    part.outcome = part.outcome.max(TransferOutcome::Refused);
+                }
+                Some(Err(Unsent::Unreadable(_))) => {
+                    store
+                        .flash()
+                        .zip(load)
+                        .into_iter()
+                        .for_each(|(flash, load)| flash.evict(&load));
+                }
+            }
             if batch.is_full() {
                 break;
             }
         }
         self.repairs.sync_counters.count_repaired(repaired);
         batches
+    }
+}
+
+/// Gives an item the value that was loaded for it, or begins to load that.
+fn fill(
+    worker: &Worker,
+    key: HashedKey<'_>,
+    item: &mut StoredItem<'_>,
+    load: Option<&FlashLoad>,
+) -> Result<(), Unsent> {
+    match load.and_then(|load| load.fill(item)) {
+        Some(filled) => filled.map_err(Unsent::Unreadable),
+        None => Err(Unsent::OnFlash(
+            worker.store().flash().and_then(|flash| flash.load(key, item, worker.number())),
+        )),
     }
 }
 

@@ -208,7 +208,7 @@ mod tests {
             replica.merge(busy, NOW, &item(forgotten));
             assert!(replica.discard(busy.hash, Version(forgotten)));
             let source =
-                CopySource { current_until: Version(current_until), has_current_expiry: true };
+                CopySource { current_until: Version(current_until), ..CopySource::CURRENT };
             replica.merge_from(quiet, NOW, &item(25), source)
         });
         assert_eq!(outcomes, [MergeOutcome::Late, MergeOutcome::Stored]);
@@ -223,7 +223,7 @@ mod tests {
         parts.store.replica().forgotten().raise(parts.store.replica().slot(item.hash), Version(30));
         let version = Version(25);
         let copied = ReplicatedItem { version, body: Some(body()), ..tombstone };
-        let source = CopySource { current_until: Version(26), has_current_expiry: true };
+        let source = CopySource { current_until: Version(26), ..CopySource::CURRENT };
         assert_eq!(parts.store.replica().merge_from(key, NOW, &copied, source), MergeOutcome::Late);
     }
 }

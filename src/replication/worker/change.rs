@@ -24,7 +24,11 @@ impl Replaced {
         let extends = matches!(write.mode, StoreMode::Append | StoreMode::Prepend);
         if item.meta().recache != RecacheState::default() {
             Self::Placeholder
-        } else if !extends && item.value_len() == write.value.len() && has_value() {
+        } else if !extends
+            && item.value_len() == write.value.len()
+            && !item.is_on_flash()
+            && has_value()
+        {
             Self::NoOtherValue
         } else {
             Self::OtherValue

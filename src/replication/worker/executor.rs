@@ -2,6 +2,7 @@
 //! knows a connection or waits, and only the statistics know a protocol.
 
 use super::change::{Replaced, change_of};
+use super::flash_wait::{FlashWait, needs_old_value};
 use crate::copies::WrittenItem;
 use crate::copies::batch::{CopiedWrite, CopyBatch};
 use crate::copies::sender::CopySender;
@@ -16,7 +17,8 @@ use ringcached_protocol::item::{
 use ringcached_recovery::Exporter;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{
-    CopySource, MergeOutcome, Precedent, ReadMode, SharedValue, StoredItem, WorkerStore,
+    CopySource, FlashLoad, FlashReadError, MergeOutcome, OnFlash, PinnedValue, Precedent, ReadMode,
+    SharedValue, StoreFlash, StoredItem, WorkerStore, WritePace,
 };
 use ringcached_telemetry::{SampledOp, Topic};
 use ringcached_wire::{QueuedChange, Receipt, Role, WriteAttempt, WriteId, WriteTag};
@@ -43,6 +45,8 @@ pub struct Executor<'a> {
     write: WriteId,
     /// Whether the last write has found no room even to delete the item that it outdates.
     has_left_old_item: bool,
+    /// The values that were loaded from flash for these requests.
+    loaded: Option<&'a FlashWait>,
 }
 
 /// What a request has done.
@@ -54,10 +58,19 @@ pub struct ExecutedRequest {
     pub waits: WaitSet,
 }
 
-/// Only the primary may execute the request, because it would change the item. Nothing was changed.
+/// Why a request has changed nothing, and has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("only the primary of the key may execute this request")]
-pub struct NotPrimary;
+pub enum NotExecuted {
+    /// It would change the item, or a copy cannot answer it.
+    #[error("only the primary of the key may execute this request")]
+    NotPrimary,
+    /// Its value is on flash, or it has to give the disk a moment, so it needs a [`FlashWait`] first.
+    #[error("the request has to wait for the disk")]
+    NeedsFlashWait,
+    /// It is a read whose [`FlashWait`] has not brought the value.
+    #[error(transparent)]
+    Unreadable(FlashReadError),
+}
 
 impl<'a> Executor<'a> {
     /// Creates the executor for the worker's current batch.
@@ -71,7 +84,20 @@ impl<'a> Executor<'a> {
             tagged: None,
             write: WriteId::default(),
             has_left_old_item: false,
+            loaded: None,
         }
+    }
+
+    /// Has the values of a wait that is over used for items on flash.
+    #[inline]
+    pub(super) fn set_loaded(&mut self, loaded: Option<&'a FlashWait>) {
+        self.loaded = loaded;
+    }
+
+    /// The value that was loaded for a key, or the attempt at that.
+    #[inline]
+    pub(super) fn load_of(&self, key: HashedKey<'_>) -> Option<&'a FlashLoad> {
+        self.loaded?.load_of(key.hash)
     }
 
     /// The ID under which the last request has written, if it has copies.
@@ -152,10 +178,25 @@ impl<'a> Executor<'a> {
     }
 
     /// Reads an item, and does nothing else.
+    ///
+    /// # Errors
+    /// If its value is on flash. The read has not been counted then.
     #[inline]
-    pub fn get<R>(&self, key: HashedKey<'_>, look: impl FnOnce(&StoredItem<'_>) -> R) -> Option<R> {
+    pub fn get<R>(
+        &self,
+        key: HashedKey<'_>,
+        look: impl FnOnce(&StoredItem<'_>) -> R,
+    ) -> Result<Option<R>, OnFlash> {
+        let found = self.store().read_filling(
+            key,
+            self.now(),
+            ReadMode::Counted,
+            |_| Err(OnFlash),
+            look,
+            |_| true,
+        )?;
         self.worker.sample(key, || SampledOp::Read);
-        self.store().get(key, self.now(), look)
+        Ok(found)
     }
 
     /// Executes a request in a role that the caller has checked this node may take. Its key has to
@@ -165,7 +206,7 @@ impl<'a> Executor<'a> {
     /// locked. A large value in the request is stored without a copy if it is `shared`.
     ///
     /// # Errors
-    /// If only the primary can answer the request, and the role is another one.
+    /// See [`NotExecuted`].
     #[expect(clippy::inline_always, reason = "the response is large, and a return copies it")]
     #[inline(always)]
     pub fn execute(
@@ -175,7 +216,7 @@ impl<'a> Executor<'a> {
         placed: Option<&PlacedKey>,
         shared: Option<&SharedValue>,
         mut take_value: impl FnMut(&Response, &StoredItem<'_>),
-    ) -> Result<ExecutedRequest, NotPrimary> {
+    ) -> Result<ExecutedRequest, NotExecuted> {
         let at_once = |response| ExecutedRequest { response, waits: WaitSet::default() };
         if role == Role::ReplicaRead {
             return self.read_replica(request, &mut take_value).map(at_once);
@@ -197,11 +238,15 @@ impl<'a> Executor<'a> {
                         take_value(&response, item);
                     }
                 };
+                let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
+                let fill = |item: &mut StoredItem<'_>| self.fill(role, request, item);
+                let is_hit = self
+                    .store()
+                    .read_filling(request.key, self.now(), mode, fill, answer, |()| true)?
+                    .is_some();
                 if !get.unseen {
                     self.worker.sample(request.key, || SampledOp::Read);
                 }
-                let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
-                let is_hit = self.store().read(request.key, self.now(), mode, answer).is_some();
                 if before.is_none() && (is_hit || reads_only(get, None, self.now())) {
                     return Ok(at_once(response));
                 }
@@ -210,9 +255,13 @@ impl<'a> Executor<'a> {
             _ => {}
         }
         if role != Role::Primary {
-            return Err(NotPrimary);
+            return Err(NotExecuted::NotPrimary);
         }
         let now = self.now();
+        let _pinned = match self.store().flash() {
+            Some(flash) => self.pin_old_value(flash, request)?,
+            None => None,
+        };
         self.apply(request.key, placed, &request.op, shared, |outcome, item| {
             response.outcome = outcome;
             response.old_ttl = before.map(|before| before.expiry.ttl(now));
@@ -231,6 +280,44 @@ impl<'a> Executor<'a> {
             self.end_request()
         };
         Ok(ExecutedRequest { response, waits })
+    }
+
+    /// Prepares a write on a node with flash: keeps the old value in memory, if the request needs it.
+    #[inline(never)]
+    fn pin_old_value(
+        &self,
+        flash: StoreFlash<'a>,
+        request: &Request<'_>,
+    ) -> Result<Option<PinnedValue<'a>>, NotExecuted> {
+        if self.loaded.is_none()
+            && flash.backlog(WritePace::Client, || request.op.value().len()).is_some()
+        {
+            return Err(NotExecuted::NeedsFlashWait);
+        }
+        let is_needed = needs_old_value(&request.op, self.tagged.map(|(tag, _)| tag));
+        let pinned =
+            is_needed.then(|| flash.pin(request.key, self.now(), self.load_of(request.key)));
+        pinned.transpose().map_err(|OnFlash| NotExecuted::NeedsFlashWait)
+    }
+
+    /// Gives an item on flash the value that was loaded for it, if a read needs that.
+    #[cold]
+    fn fill(
+        &self,
+        role: Role,
+        request: &Request<'_>,
+        item: &mut StoredItem<'_>,
+    ) -> Result<(), NotExecuted> {
+        let meta = item.meta();
+        let will_write = role == Role::Primary
+            && matches!(&request.op, Op::Get(get) if !reads_only(get, Some(&meta), self.now()));
+        match self.load_of(request.key).and_then(|load| load.fill(item)) {
+            // The write deals with a value that is lost.
+            Some(_) if will_write => Ok(()),
+            _ if !will_write && !request.wanted.value.of(meta.cas) => Ok(()),
+            Some(filled) => filled.map_err(NotExecuted::Unreadable),
+            None => Err(NotExecuted::NeedsFlashWait),
+        }
     }
 
     #[inline]
@@ -300,13 +387,11 @@ impl<'a> Executor<'a> {
                 },
             )
         };
-        let found = self.store().read_counting_if(
-            request.key,
-            self.now(),
-            ReadMode::Counted,
-            answer,
-            Option::is_some,
-        );
+        let fill = |item: &mut StoredItem<'_>| self.fill(Role::Primary, request, item);
+        let found = self
+            .store()
+            .read_filling(request.key, self.now(), ReadMode::Counted, fill, answer, Option::is_some)
+            .ok()?;
         let response = found.unwrap_or(Some(Response::NOT_FOUND))?;
         self.worker.sample(request.key, || SampledOp::Read);
         Some(response)
@@ -319,8 +404,8 @@ impl<'a> Executor<'a> {
         &self,
         request: &Request<'_>,
         take_value: &mut impl FnMut(&Response, &StoredItem<'_>),
-    ) -> Result<Response, NotPrimary> {
-        let Op::Get(get) = &request.op else { return Err(NotPrimary) };
+    ) -> Result<Response, NotExecuted> {
+        let Op::Get(get) = &request.op else { return Err(NotExecuted::NotPrimary) };
         let now = self.now();
         // A copy that was slow to arrive expires that much later than the original.
         let soon = now.after_ms(1000 * u64::from(EXPIRY_SLACK_S));
@@ -337,11 +422,13 @@ impl<'a> Executor<'a> {
             })
         };
         let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::CountedIfFound };
-        let response = self.store().read(request.key, now, mode, answer).flatten();
+        let fill = |item: &mut StoredItem<'_>| self.fill(Role::ReplicaRead, request, item);
+        let response =
+            self.store().read_filling(request.key, now, mode, fill, answer, |_| true)?.flatten();
         if response.is_some() && !get.unseen {
             self.worker.sample(request.key, || SampledOp::Read);
         }
-        response.ok_or(NotPrimary)
+        response.ok_or(NotExecuted::NotPrimary)
     }
 
     /// The response to a read that leaves an item as it is.

@@ -3,6 +3,7 @@
 pub(crate) mod accounting;
 mod change;
 pub(crate) mod executor;
+pub(crate) mod flash_wait;
 pub(crate) mod replies;
 mod sampling;
 

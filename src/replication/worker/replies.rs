@@ -5,7 +5,8 @@ use crate::authority::Primary;
 use crate::copies::wait::{Confirmation, SentCopies, WaitSet};
 use crate::receipts::Decision;
 use crate::worker::Worker;
-use crate::worker::executor::{ExecutedRequest, Executor};
+use crate::worker::executor::{ExecutedRequest, Executor, NotExecuted};
+use crate::worker::flash_wait::FlashWait;
 use ringcached_calls::{Peers, Replies};
 use ringcached_cluster::PlacedKey;
 use ringcached_namespace::Copies;
@@ -13,7 +14,9 @@ use ringcached_protocol::item::{
     Failure, ItemFacts, Op, Outcome, Request, Response, Ttl, Version, Wanted, WantedValue,
 };
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem};
+use ringcached_store::{
+    FlashLoad, FlashReadError, INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem,
+};
 use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role, WriteAttempt, WriteTag};
 use smallvec::SmallVec;
 use std::task::Waker;
@@ -47,11 +50,20 @@ struct AwaitedCopies {
 impl<'a> ReplyBuilder<'a> {
     /// Begins a call in the worker's current batch. Requests are postponed if their values would
     /// take the replies beyond `room_bytes`.
-    pub fn new(worker: &'a Worker, role: Role, room_bytes: usize) -> Self {
+    ///
+    /// So are those whose values are on flash, unless they have been `loaded`.
+    pub fn new(
+        worker: &'a Worker,
+        role: Role,
+        room_bytes: usize,
+        loaded: Option<&'a FlashWait>,
+    ) -> Self {
         let replies = Replies::default();
+        let mut executor = Executor::new(worker);
+        executor.set_loaded(loaded);
         Self {
             worker,
-            executor: Executor::new(worker),
+            executor,
             role,
             room_bytes,
             value_bytes_max: room_bytes,
@@ -106,9 +118,48 @@ impl<'a> ReplyBuilder<'a> {
         if !matches!(reply, Reply::Done(_, Some(())) | Reply::ForMirror(_, Some(()), _)) {
             self.replies.push(reply);
         }
-        let is_skipped = matches!(reply, Reply::Refused | Reply::Postponed { .. });
+        if let Some(load) = self.executor.load_of(request.key) {
+            self.settle_load(request, reply, load);
+        }
+        let is_skipped =
+            matches!(reply, Reply::Refused | Reply::Postponed { .. } | Reply::Unreadable);
         self.last_skipped = is_skipped.then_some((request.key.hash, reply));
         reply
+    }
+
+    /// Tells the store what has come of a load.
+    ///
+    /// While the disk merely fails, the item stays for as long as another owner can answer in its place.
+    /// Otherwise the client is told of a miss, and an `add` must not find the item either.
+    #[inline(never)]
+    fn settle_load(&self, request: &Request<'_>, reply: Reply<()>, load: &FlashLoad) {
+        let Some(flash) = self.worker.store().flash() else { return };
+        let has_other_owner = || {
+            self.worker.router.view(|view| view.read_owners(request.key.hash).iter().count() > 1)
+                && self.copies_of_key(request) == Copies::All
+        };
+        match (reply, load.error()) {
+            (Reply::Unreadable, Some(FlashReadError::Failed)) if has_other_owner() => {}
+            (Reply::Unreadable, _) => flash.evict(load),
+            (Reply::Done(_, Some(())) | Reply::ForMirror(..), _)
+                if request.reads() && request.op.is_read() =>
+            {
+                flash.count_read(load, self.worker.now());
+            }
+            _ => {}
+        }
+    }
+
+    /// The reply to a request that the executor has turned away.
+    #[cold]
+    fn not_executed(&self, request: &Request<'_>, reason: NotExecuted) -> Reply<()> {
+        match reason {
+            NotExecuted::NotPrimary => Reply::Refused,
+            NotExecuted::NeedsFlashWait => {
+                Reply::Postponed { value_len: self.value_len(request, Version::ZERO) }
+            }
+            NotExecuted::Unreadable(_) => Reply::Unreadable,
+        }
     }
 
     /// Prepares for this many more requests like those so far.
@@ -148,8 +199,10 @@ impl<'a> ReplyBuilder<'a> {
     ) -> Option<Reply<()>> {
         // A request must not overtake an earlier one for its key.
         let earlier = self.last_skipped.filter(|&(hash, _)| hash == request.key.hash);
-        if matches!(earlier, Some((_, Reply::Refused))) {
-            return Some(Reply::Refused);
+        match earlier {
+            Some((_, Reply::Unreadable)) if request.reads() => return Some(Reply::Unreadable),
+            Some((_, Reply::Refused | Reply::Unreadable)) => return Some(Reply::Refused),
+            _ => {}
         }
         if earlier.is_none() {
             if !request.reads()
@@ -201,12 +254,13 @@ impl<'a> ReplyBuilder<'a> {
 
     /// Whether this owner lacks an item that it is not meant to have, or may just have dropped.
     fn is_unreliable_miss(&self, request: &Request<'_>) -> bool {
-        let copies = self
-            .worker
-            .namespaces
-            .table(|table| table.policy(table.of_key(request.key.bytes())).copies);
-        (copies == Copies::One || self.worker.trust.withholds_misses(self.worker.now()))
+        (self.copies_of_key(request) == Copies::One
+            || self.worker.trust.withholds_misses(self.worker.now()))
             && self.executor.peek(request.key).is_none()
+    }
+
+    fn copies_of_key(&self, request: &Request<'_>) -> Copies {
+        self.worker.namespaces.table(|table| table.policy(table.of_key(request.key.bytes())).copies)
     }
 
     /// The length of the value that the reply would have at the moment.
@@ -253,7 +307,10 @@ impl<'a> ReplyBuilder<'a> {
         self.executor.begin_tagged(tag);
         let executed = self.executor.execute(self.role, request, Some(placed), shared, take_value);
         let decision = self.executor.end_tagged();
-        let Ok(ExecutedRequest { mut response, waits }) = executed else { return Reply::Refused };
+        let ExecutedRequest { mut response, waits } = match executed {
+            Ok(executed) => executed,
+            Err(reason) => return self.not_executed(request, reason),
+        };
         match decision {
             Decision::Execute | Decision::Spare => {}
             Decision::Replay(_, version) => describe_as_written(&mut response, request, version),
@@ -343,7 +400,10 @@ impl<'a> ReplyBuilder<'a> {
                 }
                 hit = Some(reply);
             });
-        let Ok(ExecutedRequest { response, waits }) = executed else { return Reply::Refused };
+        let ExecutedRequest { response, waits } = match executed {
+            Ok(executed) => executed,
+            Err(reason) => return self.not_executed(request, reason),
+        };
         self.await_copies(position, request, None, waits);
         hit.unwrap_or(Reply::Done(response, None))
     }

@@ -20,8 +20,8 @@ mod traffic;
 pub use changes::{HealthEvent, HealthTracker};
 
 use super::{
-    ClusterReport, DropReport, EventLevel, Health, MemberReport, MemberState, NodeReport, Problem,
-    RingReport, Severity,
+    ClusterReport, DropReport, EventLevel, FlashReport, Health, MemberReport, MemberState,
+    NodeReport, Problem, RingReport, Severity,
 };
 use phrases::{agreeing, listed, percent, span};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +49,7 @@ impl ClusterReport {
         problems.extend(self.unmet_conditions());
         problems.extend(self.hidden_items());
         problems.extend(self.dropped_items());
+        problems.extend(self.disk_faults());
         problems.extend(self.namespace_problems());
         problems.extend(self.failures());
         problems.extend(self.pending_removals());
@@ -124,6 +125,18 @@ impl ClusterReport {
             problems.push(Problem::critical(message).about(&read_only));
         }
         problems
+    }
+
+    fn disk_faults(&self) -> impl Iterator<Item = Problem> {
+        self.reports().filter_map(|(name, report)| {
+            let FlashReport { path, fault, .. } = report.flash.as_ref()?;
+            let message = format!(
+                "{name} has trouble with its flash file {path}: {}. Its items may miss, or be read from other \
+                 nodes: check the disk, and drain the node if that goes on",
+                fault.as_ref()?
+            );
+            Some(Problem::warning(message).about(&[name]))
+        })
     }
 
     /// Why nodes that are joining do not serve yet.

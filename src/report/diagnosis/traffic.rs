@@ -74,7 +74,7 @@ impl ClusterReport {
     }
 
     fn is_flooded_by(&self, load: &PrefixLoad) -> bool {
-        let memory: f64 = self.reports().map(|(_, node)| node.memory.limit_bytes as f64).sum();
+        let memory: f64 = self.reports().map(|(_, node)| node.capacity_bytes() as f64).sum();
         let copies = self.copies.min(self.reports().count() as u64).max(1);
         load.samples >= STORM_SAMPLES_MIN
             && load.reads_per_s < STORM_READS_PER_WRITE * load.writes_per_s

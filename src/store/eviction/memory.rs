@@ -98,6 +98,11 @@ impl Memory {
         self.taken() + more_bytes > self.limit_with_margin()
     }
 
+    /// Whether less than a quarter is free.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.is_over(self.limit() / 4)
+    }
+
     /// Sets the bytes that a stripe claims. The caller holds the stripe's lock, so no other thread
     /// changes the number.
     pub(crate) fn set_claimed(&self, stripe: u32, bytes: usize) {

@@ -3,7 +3,10 @@
 //! The small queues of all namespaces act as one, and so do their main queues: the oldest records of any
 //! of them are next. So memory goes where it earns hits, as it does without namespaces. There are two
 //! exceptions: protected groups are skipped, and spare replicas beyond their share go first.
+//!
+//! A stub keeps a whole value for a few bytes, so stubs only go when they crowd out everything else.
 
+use crate::index::ENTRY_BYTES;
 use crate::log::group::{Groups, ItemGroup, NamespaceUsage};
 use crate::log::queue_id::{GroupId, QueueId, QueueKind};
 use crate::namespaces::retention::Retention;
@@ -18,6 +21,9 @@ const SMALL_PART: usize = 20;
 /// The small queue's part of the spare replicas. They have little memory for all the writes that they
 /// take, and a new item has to stay until its first read is reported.
 const SPARE_SMALL_PART: usize = 4;
+
+/// The part of the memory that stubs leave to items with values (1 / 4).
+const BESIDE_STUBS_PART: usize = 4;
 
 /// The longest run. Shorter ones end with their segment, because only a whole segment frees memory.
 const RUN_WORDS_MAX: usize = 1 << 13;
@@ -75,8 +81,10 @@ enum EvictionTier {
 /// The sizes of some groups together.
 #[derive(Default)]
 pub(crate) struct EvictionSurvey {
-    /// The words of each tier's small and main queues. A queue that has a segment counts as at least one.
-    words: [[usize; 2]; 3],
+    /// The words of each tier's queues of items. A queue that has a segment counts as at least one.
+    words: [[usize; QueueKind::OF_ITEMS.len()]; 3],
+    /// The part of the evictable bytes that stubs take.
+    stub_bytes: usize,
     groups: usize,
     pub(crate) evictable_bytes: usize,
     pub(crate) protected_bytes: usize,
@@ -133,8 +141,18 @@ impl EvictionOrder<'_> {
 
     fn first_to_go(self, survey: &EvictionSurvey) -> Option<(EvictionTier, QueueKind)> {
         let tiers = [EvictionTier::ExcessSpares, EvictionTier::Own, EvictionTier::Spares];
-        let tier = tiers.into_iter().find(|&tier| survey.words[tier as usize] != [0, 0])?;
-        let [small, main] = survey.words[tier as usize];
+        let has_many_stubs =
+            survey.stub_bytes > survey.evictable_bytes - survey.evictable_bytes / BESIDE_STUBS_PART;
+        let has =
+            |tier: EvictionTier, kind: QueueKind| survey.words[tier as usize][kind as usize] > 0;
+        let with_stubs = tiers.into_iter().find(|&tier| has(tier, QueueKind::Stubs));
+        let with_values = tiers
+            .into_iter()
+            .find(|&tier| has(tier, QueueKind::Small) || has(tier, QueueKind::Main));
+        let (Some(tier), false) = (with_values, has_many_stubs) else {
+            return Some((with_stubs?, QueueKind::Stubs));
+        };
+        let [small, main, _] = survey.words[tier as usize];
         let small_part = if tier == EvictionTier::Own { SMALL_PART } else { SPARE_SMALL_PART };
         let small_kept = if self.is_overdue { 0 } else { (small + main) / small_part };
         Some((tier, if small > small_kept { QueueKind::Small } else { QueueKind::Main }))
@@ -193,7 +211,10 @@ impl EvictionSurvey {
     #[inline]
     fn add(&mut self, tier: EvictionTier, group: &ItemGroup) {
         self.evictable_bytes += group.bytes();
-        for kind in [QueueKind::Small, QueueKind::Main] {
+        let stubs = group.stats().flash_items as usize;
+        self.stub_bytes +=
+            stubs * ENTRY_BYTES + stubs.min(1) * 4 * group.queue(QueueKind::Stubs).words();
+        for kind in QueueKind::OF_ITEMS {
             let queue = group.queue(kind);
             self.words[tier as usize][kind as usize] += queue.words().max(queue.len());
         }

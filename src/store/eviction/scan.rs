@@ -1,7 +1,7 @@
 //! Decides what becomes of the oldest records of a queue. The caller says which queue, and when.
 
 use crate::eviction::order::{EvictionOrder, EvictionRun};
-use crate::log::arena::SEGMENT_WORDS;
+use crate::log::arena::{Place, SEGMENT_WORDS};
 use crate::log::queue_id::{GroupId, QueueId, QueueKind};
 use crate::log::record::Record;
 use crate::log::{LiveRecord, RecordLog};
@@ -17,7 +17,7 @@ const USES_WANTED: u32 = 1;
 /// they are scanned.
 const KEPT_WORDS_MAX: usize = 4 * SEGMENT_WORDS;
 
-/// Evicts records or gives them another round, and counts the copying that this takes.
+/// Evicts records, moves their values to flash or gives them another round, and counts the copying that this takes.
 #[derive(Debug, Default)]
 pub(crate) struct EvictionScan {
     /// Words of records that the current search for room has kept.
@@ -117,7 +117,8 @@ impl EvictionScan {
         } else if queue.kind == QueueKind::Main {
             (may_keep && uses > 0).then(|| (QueueKind::Main, uses - 1))
         } else {
-            (may_keep && uses >= USES_WANTED).then_some((QueueKind::Main, 0))
+            (may_keep && uses >= USES_WANTED && queue.kind == QueueKind::Small)
+                .then_some((QueueKind::Main, 0))
         };
         if let Some((kind, uses)) = next {
             if is_rescue {
@@ -129,7 +130,34 @@ impl EvictionScan {
                 return;
             }
         }
-        log.evict(shared, live, queue);
+        if shared.flash.is_none() || !self.keep_with_flash(log, shared, place, home) {
+            log.evict(shared, live, queue);
+        }
+    }
+
+    /// Moves the value of a record to flash, or gives it another round if it is pinned. Returns false if the
+    /// item has to be evicted after all.
+    #[inline(never)]
+    fn keep_with_flash(
+        &mut self,
+        log: &mut RecordLog,
+        shared: &StoreShared,
+        place: Place,
+        home: GroupId,
+    ) -> bool {
+        let Some(segment) = shared.arena.segment(place.segment).map(|segment| segment.share())
+        else {
+            return false;
+        };
+        let Some(live) = LiveRecord::at(shared, place.segment, &segment, place.word) else {
+            return false;
+        };
+        if !log.is_pinned(live.hash) || live.record.is_stub() {
+            return log.demote(shared, live);
+        }
+        self.kept_words += live.record.words();
+        self.kept_words < 2 * KEPT_WORDS_MAX
+            && log.relocate(shared, live, home.queue(QueueKind::Main), live.record.uses())
     }
 }
 
@@ -144,7 +172,7 @@ pub(crate) fn queue_with_garbage(
     let in_group = |id: GroupId| {
         let group = log.groups().get(id).filter(|group| group.has_item_segments())?;
         let has_garbage = |kind| group.queue(kind).has_free_step(is_needed).then(|| id.queue(kind));
-        has_garbage(QueueKind::Small).or_else(|| has_garbage(QueueKind::Main))
+        QueueKind::OF_ITEMS.into_iter().find_map(has_garbage)
     };
     in_group(group.own()).or_else(|| in_group(group.spare()))
 }

@@ -33,6 +33,8 @@ pub(crate) struct ItemGroup {
     stats: NamespaceStats,
     /// The part of its bytes that is in [`NamespaceUsage`].
     published_bytes: usize,
+    /// The position of the flash log at which its values will have been no more than its share of all writes.
+    flash_repaid_at: u64,
 }
 
 /// The bytes of each group in all stripes together. Items are not spread evenly, least of all large
@@ -133,6 +135,14 @@ impl Groups {
         self.live_words
     }
 
+    /// Adds a value on flash to the account of its group if `sign` is 1, and takes it out if it is -1.
+    #[cold]
+    pub(crate) fn count_on_flash(&mut self, id: GroupId, sign: i64, bytes: usize) {
+        let stats = &mut self.get_mut(id).stats;
+        stats.flash_items = stats.flash_items.wrapping_add_signed(sign);
+        stats.flash_bytes = stats.flash_bytes.wrapping_add_signed(sign * bytes as i64);
+    }
+
     /// The bytes of a group's items.
     pub(crate) fn bytes(&self, id: GroupId) -> usize {
         self.get(id).map_or(0, ItemGroup::bytes)
@@ -145,6 +155,15 @@ impl Groups {
 }
 
 impl ItemGroup {
+    /// How far the flash log has to advance from `head` until the group has written no more than its share.
+    pub(crate) fn flash_debt(&self, head: u64) -> u64 {
+        self.flash_repaid_at.saturating_sub(head)
+    }
+
+    pub(crate) fn add_flash_debt(&mut self, head: u64, bytes: u64) {
+        self.flash_repaid_at = self.flash_repaid_at.max(head).saturating_add(bytes);
+    }
+
     #[inline]
     pub(crate) fn queue(&self, kind: QueueKind) -> &Queue {
         &self.queues[kind as usize]
@@ -152,7 +171,7 @@ impl ItemGroup {
 
     #[inline]
     pub(crate) fn has_item_segments(&self) -> bool {
-        self.queue(QueueKind::Small).len() + self.queue(QueueKind::Main).len() > 0
+        QueueKind::OF_ITEMS.iter().any(|&kind| self.queue(kind).len() > 0)
     }
 
     pub(crate) fn live_words(&self) -> usize {

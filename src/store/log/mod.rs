@@ -10,6 +10,7 @@ mod pages;
 pub(crate) mod queue;
 pub(crate) mod queue_id;
 pub(crate) mod record;
+mod stubs;
 
 use crate::eviction::ghost::GhostKeys;
 use crate::index::{BYTES_PER_ITEM, ENTRY_BYTES};
@@ -20,7 +21,7 @@ use crate::log::arena::{
 use crate::log::group::{Groups, ItemGroup};
 use crate::log::queue::{NumberedSegment, Queue, SparseSegment};
 use crate::log::queue_id::{GroupId, QueueId, QueueKind};
-use crate::log::record::{KeyRoom, NewRecord, Record};
+use crate::log::record::{KeyRoom, NewRecord, Payload, Record};
 use crate::namespaces::retention::Retention;
 use crate::replica::digest::DigestEntry;
 use crate::shared::StoreShared;
@@ -65,6 +66,10 @@ pub(crate) struct RecordLog {
     /// The ghost queue of all spare groups, and the number of their items.
     spare_ghost: GhostKeys,
     spare_items: usize,
+    /// The keys whose values were last read from flash.
+    loaded: GhostKeys,
+    /// The keys whose values must not go to flash now, because a thread is working with them.
+    pinned: Vec<KeyHash>,
     /// Bytes of its large values.
     large_bytes: usize,
     items: usize,
@@ -113,6 +118,8 @@ impl RecordLog {
             ghost: GhostKeys::default(),
             spare_ghost: GhostKeys::default(),
             spare_items: 0,
+            loaded: GhostKeys::default(),
+            pinned: Vec::new(),
             large_bytes: 0,
             items: 0,
             entries: 0,
@@ -157,7 +164,8 @@ impl RecordLog {
     fn look_up_home(&self, shared: &StoreShared, live: LiveRecord<'_>) -> GroupId {
         let flags = live.record.flags();
         let namespace = self.retention.namespace_of(live.record.key(&mut KeyRoom::new()), flags);
-        self.retention.group_of(namespace, shared.digests.slot(live.hash))
+        let bytes_in_memory = if live.record.is_stub() { 0 } else { live.record.value_len() };
+        self.retention.group_of(namespace, shared.digests.slot(live.hash), bytes_in_memory)
     }
 
     /// Adds an item of `bytes` to the account of its group if `sign` is 1, and takes it out if it is -1.
@@ -181,7 +189,8 @@ impl RecordLog {
 
     /// Appends an item to a segment that has room for it, in place of whatever the index has for
     /// its hash. `present` is where the caller found the key's item, if it has one.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     pub(crate) fn insert_item(
         &mut self,
         shared: &StoreShared,
@@ -263,6 +272,8 @@ impl RecordLog {
 
     /// Appends a record to a segment that has room for it, and points the index to it. Returns the
     /// new record, and the previous place of the hash.
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     fn append(
         &mut self,
         shared: &StoreShared,
@@ -277,6 +288,9 @@ impl RecordLog {
         self.groups.count_appended(&segment, words);
         segment.cover_expiry(new.expiry);
         segment.cover_value_len(new.value_len());
+        if let Payload::Flash(extent) = new.payload {
+            self.groups.count_on_flash(segment.queue().group, 1, extent.len);
+        }
         let old = shared.index.put(hash, Place::new(number, word));
         self.entries += usize::from(old.is_none());
         (Written { segment, word }, old)
@@ -309,6 +323,9 @@ impl RecordLog {
         self.groups.count_appended(&to, words);
         to.cover_expiry(record.expiry());
         to.cover_value_len(record.value_len());
+        if record.is_stub() {
+            self.groups.count_on_flash(queue.group, 1, record.value_len());
+        }
         shared.count_moved(self.stripe);
         let old = shared.index.put(hash, Place::new(to_number, to_word));
         debug_assert_eq!(old, Some(place), "a live record is in the index");
@@ -371,7 +388,8 @@ impl RecordLog {
     }
 
     /// Evicts an item from its queue, and counts it.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     pub(crate) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
         let LiveRecord { segment, record, hash, .. } = live;
         if queue.kind == QueueKind::Small && queue.group.is_spare() {
@@ -379,6 +397,9 @@ impl RecordLog {
         } else if queue.kind == QueueKind::Small {
             self.ghost.fit(self.items);
             self.ghost.remember(hash);
+        } else if queue.kind == QueueKind::Stubs {
+            self.counts.evicted_from_flash += 1;
+            self.counts.bytes_evicted_from_flash += record.value_len() as u64;
         }
         self.groups.get_mut(queue.group).stats_mut().evicted += 1;
         if shared.evictions.is_recording() {
@@ -402,7 +423,8 @@ impl RecordLog {
         self.retire_record(shared, &segment, Record::at(&segment, place.word))
     }
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     fn retire_record(
         &mut self,
         shared: &StoreShared,
@@ -421,10 +443,14 @@ impl RecordLog {
     }
 
     /// Marks a record as dead. Its large value stays, because a copy of the record may refer to it.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     fn kill(&mut self, segment: &Segment, record: Record<'_>) {
         record.mark_dead();
         self.groups.count_dead(segment, record.words());
+        if record.is_stub() {
+            self.groups.count_on_flash(segment.queue().group, -1, record.value_len());
+        }
     }
 
     /// Keeps a large value outside the segments. Returns the number by which a record refers to it.
@@ -491,6 +517,9 @@ impl RecordLog {
 
     /// The size of a queue's next segment, whose first record has this length.
     fn next_segment_words(&self, queue: QueueId, words: usize) -> usize {
+        if queue.kind == QueueKind::Stubs {
+            return proportional_segment_words(words, self.queue(queue).words());
+        }
         let live_words = self.groups.get(queue.group).map_or(0, ItemGroup::live_words);
         if queue.group != GroupId::DEFAULT {
             return proportional_segment_words(words, live_words);
@@ -564,6 +593,8 @@ impl RecordLog {
     }
 
     /// Whether the stripe's segments exceed its share, as happens after the limit was lowered.
+    #[expect(clippy::inline_always, reason = "it is on the path of every write that evicts")]
+    #[inline(always)]
     pub(crate) fn is_over(&self, shared: &StoreShared) -> bool {
         self.has_more_than_share(shared, 0) && self.segment_bytes > SEGMENTS_BYTES_MIN
     }
@@ -575,7 +606,8 @@ impl RecordLog {
 
     /// Bytes of the stripe's segments, large values and remembered keys.
     fn memory(&self) -> usize {
-        self.segment_bytes + self.large_bytes + self.ghost.bytes() + self.spare_ghost.bytes()
+        let ghost_bytes = self.ghost.bytes() + self.spare_ghost.bytes() + self.loaded.bytes();
+        self.segment_bytes + self.large_bytes + ghost_bytes
     }
 
     /// Bytes of the store's memory that count as this stripe's: its own, its entries in the index,
@@ -668,5 +700,12 @@ impl RecordLog {
         figures.crawled += counts.crawled;
         figures.reads_expired += counts.reads_expired;
         figures.reads_flushed += counts.reads_flushed;
+        figures.flash.promoted += counts.promoted;
+        figures.flash.evicted += counts.evicted_from_flash;
+        figures.flash.evicted_bytes += counts.bytes_evicted_from_flash;
+        for (_, group) in self.groups.iter() {
+            figures.flash.items += group.stats().flash_items;
+            figures.flash.bytes += group.stats().flash_bytes;
+        }
     }
 }

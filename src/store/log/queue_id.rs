@@ -23,16 +23,20 @@ pub(crate) enum QueueKind {
     Small,
     /// Items that were read while in the small queue.
     Main,
+    /// Items whose values are on flash, nearly in the order of the file.
+    Stubs,
     /// Tombstones. They make room first, so that deletes evict no items.
     Tombstones,
 }
 
 impl QueueKind {
-    pub(crate) const ALL: [Self; 3] = [Self::Small, Self::Main, Self::Tombstones];
+    pub(crate) const ALL: [Self; 4] = [Self::Small, Self::Main, Self::Stubs, Self::Tombstones];
+    pub(crate) const OF_ITEMS: [Self; 3] = [Self::Small, Self::Main, Self::Stubs];
 }
 
-/// One of the two groups of a namespace. The spare one has the replicas, if the namespace does not ask
-/// for all copies. Its own group has everything else.
+/// One of the two groups of a namespace. The spare one has the replicas that memory can do without, because
+/// the namespace does not ask for all copies or because they can go to flash. Its own group has everything
+/// else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct GroupId(u16);
 

@@ -11,10 +11,14 @@
 //! | 0 or 2 | number and length of the value, if it is a large one |
 //! | … | key, padded to a word |
 //! | … | value, padded to a word, unless it is a large one |
+//!
+//! A **stub** is the record of a value that is on flash. It has both the words of a large value and one word
+//! in place of a small one. Together they hold the value's position and length.
 
 use crate::index::ENTRY_BYTES;
 use crate::log::arena::Segment;
 use crate::values::pool::memory_of;
+use ringcached_flash::Extent;
 use ringcached_protocol::item::{Expiry, KEY_BYTES_MAX, Key, Meta, RecacheState, Version};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -29,6 +33,10 @@ const STALE: u32 = 1 << 28;
 const WON: u32 = 1 << 29;
 const DEAD: u32 = 1 << 30;
 const TOMBSTONE: u32 = 1 << 31;
+
+/// The bits that say where the value is, and what they are in a stub.
+const STORAGE: u32 = LARGE | VALUE_LEN << VALUE_SHIFT;
+const STUB: u32 = LARGE | 4 << VALUE_SHIFT;
 
 const USES: u32 = 0b11;
 /// The highest use count of a record.
@@ -56,6 +64,7 @@ pub(crate) enum Payload<'a> {
         number: u32,
         len: usize,
     },
+    Flash(Extent),
 }
 
 /// The contents of a record to be written.
@@ -86,19 +95,20 @@ impl NewRecord<'_> {
         let value = match self.payload {
             Payload::Inline(value) => value.len(),
             Payload::Large { .. } => 0,
+            Payload::Flash(_) => 4,
         };
         body_start(self.shape()) + self.key.bytes().len().div_ceil(4) + value.div_ceil(4)
     }
 
     fn shape(&self) -> u32 {
-        let (value_len, large) = match self.payload {
-            Payload::Inline(value) => (value.len() as u32, 0),
-            Payload::Large { .. } => (0, LARGE),
+        let storage = match self.payload {
+            Payload::Inline(value) => (value.len() as u32) << VALUE_SHIFT,
+            Payload::Large { .. } => LARGE,
+            Payload::Flash(_) => STUB,
         };
         let set = |bit: u32, on: bool| if on { bit } else { 0 };
         self.key.bytes().len() as u32
-            | value_len << VALUE_SHIFT
-            | large
+            | storage
             | set(HAS_EXPIRY, self.expiry != Expiry::Never)
             | set(HAS_FLAGS, self.flags != 0)
             | set(HAS_CAS, self.cas.is_some() || self.age_ms != 0)
@@ -110,19 +120,21 @@ impl NewRecord<'_> {
     /// The bytes that the item counts towards its namespace.
     #[inline]
     pub(crate) fn charge(&self) -> usize {
-        charge(self.words(), self.value_len())
+        let large_value =
+            if let Payload::Large { len, .. } = self.payload { memory_of(len) } else { 0 };
+        4 * self.words() + ENTRY_BYTES + large_value
     }
 
-    /// Whether the value is a large one, stored outside the segments.
-    pub(crate) fn is_large(&self) -> bool {
-        matches!(self.payload, Payload::Large { .. })
+    /// Whether the value is stored in the record.
+    pub(crate) fn is_inline(&self) -> bool {
+        matches!(self.payload, Payload::Inline(_))
     }
 
     /// Length of the value in bytes.
     pub(crate) fn value_len(&self) -> usize {
         match self.payload {
             Payload::Inline(value) => value.len(),
-            Payload::Large { len, .. } => len,
+            Payload::Large { len, .. } | Payload::Flash(Extent { len, .. }) => len,
         }
     }
 
@@ -151,21 +163,24 @@ impl NewRecord<'_> {
             put((cas >> 32) as u32);
             put(self.age_ms);
         }
-        if let Payload::Large { number, len } = self.payload {
-            put(number);
-            put(len as u32);
-        }
+        let position_high;
+        let after_key = match self.payload {
+            Payload::Inline(value) => value,
+            Payload::Large { number, len } => {
+                put(number);
+                put(len as u32);
+                &[]
+            }
+            Payload::Flash(Extent { position, len }) => {
+                put(position as u32);
+                put(len as u32);
+                position_high = ((position >> 32) as u32).to_le_bytes();
+                &position_high
+            }
+        };
         at += put_bytes(&words[at..], self.key.bytes());
-        if let Payload::Inline(value) = self.payload {
-            put_bytes(&words[at..], value);
-        }
+        put_bytes(&words[at..], after_key);
     }
-}
-
-#[inline]
-fn charge(words: usize, value_len: usize) -> usize {
-    let large_value = if value_len > INLINE_VALUE_BYTES_MAX { memory_of(value_len) } else { 0 };
-    4 * words + ENTRY_BYTES + large_value
 }
 
 #[inline]
@@ -246,7 +261,8 @@ impl<'a> Record<'a> {
     /// The bytes that the item counts towards its namespace.
     #[inline]
     pub(crate) fn charge(&self) -> usize {
-        charge(self.words(), self.value_len())
+        let large_value = self.large_value().map_or(0, |_| memory_of(self.value_len()));
+        4 * self.words() + ENTRY_BYTES + large_value
     }
 
     #[inline]
@@ -354,7 +370,51 @@ impl<'a> Record<'a> {
     /// The number of the value, if it is a large one.
     #[inline]
     pub(crate) fn large_value(&self) -> Option<u32> {
-        (self.shape & LARGE != 0).then(|| self.word(body_start(self.shape) - 2))
+        (self.shape & STORAGE == LARGE).then(|| self.word(body_start(self.shape) - 2))
+    }
+
+    /// Whether the value is stored in the record.
+    #[inline]
+    pub(crate) fn is_inline(&self) -> bool {
+        self.shape & LARGE == 0
+    }
+
+    #[inline]
+    pub(crate) fn is_stub(&self) -> bool {
+        self.shape & STORAGE == STUB
+    }
+
+    /// The place of the value, if it is on flash.
+    #[inline]
+    pub(crate) fn extent(&self) -> Option<Extent> {
+        self.is_stub().then(|| {
+            let [low, high] =
+                [body_start(self.shape) - 2, self.words() - 1].map(|at| self.word(at));
+            Extent { position: u64::from(low) | u64::from(high) << 32, len: self.value_len() }
+        })
+    }
+
+    /// Returns this item with its value somewhere else.
+    pub(crate) fn with_payload<'b>(&self, key: Key<'b>, payload: Payload<'b>) -> NewRecord<'b> {
+        NewRecord {
+            key,
+            version: self.version(),
+            expiry: self.expiry(),
+            flags: self.flags(),
+            cas: self.own_cas(),
+            age_ms: self.age_ms(),
+            recache: self.recache(),
+            payload,
+            tombstone: false,
+            second: self.accessed_second(),
+            uses: self.uses(),
+            fetched: self.is_fetched(),
+        }
+    }
+
+    /// The second of the last use, counted from the store's first second.
+    pub(crate) fn accessed_second(&self) -> u32 {
+        self.word(1) >> SECOND_SHIFT
     }
 
     /// The item's metadata. Access times in the record count seconds from `epoch_s`.

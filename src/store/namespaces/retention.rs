@@ -1,5 +1,6 @@
 //! What the namespaces mean for one store: which group an item belongs in, and what that may keep.
 
+use crate::flash::FlashPolicy;
 use crate::log::group::NamespaceUsage;
 use crate::log::queue_id::GroupId;
 use ringcached_namespace::{
@@ -22,6 +23,8 @@ pub(crate) struct Retention {
     /// For each slot, whether another node is its primary and is going to stay so.
     replica_slots: Arc<[bool]>,
     quotas: [Quota; NAMESPACE_IDS],
+    /// None in a store without flash.
+    flash: Option<FlashPolicy>,
 }
 
 /// The memory of one namespace in this store.
@@ -37,6 +40,8 @@ pub(crate) struct Quota {
     refusal_margin: usize,
     /// How much of the namespace may be spare replicas when room is needed.
     pub(crate) spare_percent: usize,
+    /// A replica is a spare one if it has this many bytes of its value in memory.
+    spare_from_bytes: usize,
 }
 
 impl Quota {
@@ -50,9 +55,11 @@ impl Retention {
     pub(crate) fn new(
         table: NamespaceTable,
         replica_slots: Arc<[bool]>,
+        flash: Option<FlashPolicy>,
         memory_bytes: u64,
     ) -> Self {
-        let mut quotas = [Quota::default(); NAMESPACE_IDS];
+        let mut quotas =
+            [Quota { spare_from_bytes: usize::MAX, ..Quota::default() }; NAMESPACE_IDS];
         for id in table.iter().flat_map(|(id, _)| [id, id.locks()]) {
             let bounds = table.bounds(id, memory_bytes);
             let policy = table.policy(id);
@@ -64,14 +71,30 @@ impl Retention {
                 is_bounded: min > 0 || max.is_some(),
                 when_full: policy.when_full,
                 refusal_margin: min / COPY_TOLERANCE_PART + memory_bytes as usize / OVERSHOOT_PART,
-                spare_percent: if policy.copies == Copies::Hot {
-                    HOT_REPLICA_PERCENT as usize
-                } else {
+                spare_percent: if policy.copies == Copies::One {
                     0
+                } else {
+                    HOT_REPLICA_PERCENT as usize
+                },
+                spare_from_bytes: match (policy.copies, flash) {
+                    // A minimum promises memory, to replicas too.
+                    (Copies::All, Some(flash)) if min == 0 => flash.item_bytes_min(),
+                    (Copies::All, _) => usize::MAX,
+                    _ => 0,
                 },
             };
         }
-        Self { table, replica_slots, quotas }
+        Self { table, replica_slots, quotas, flash }
+    }
+
+    pub(crate) fn flash_policy(&self) -> Option<FlashPolicy> {
+        self.flash
+    }
+
+    /// Whether a value of this length goes to flash instead of being evicted.
+    #[inline]
+    pub(crate) fn suits_flash(&self, value_len: usize) -> bool {
+        self.flash.is_some_and(|flash| value_len >= flash.item_bytes_min())
     }
 
     pub(crate) fn table(&self) -> &NamespaceTable {
@@ -92,11 +115,16 @@ impl Retention {
         self.table.of_item(key.bytes(), flags)
     }
 
-    /// The group of an item.
+    /// The group of an item that has this many bytes of its value in memory.
     #[inline]
-    pub(crate) fn group_of(&self, namespace: NamespaceId, slot: usize) -> GroupId {
-        let is_spare =
-            self.is_replica_of(slot) && self.table.policy(namespace).copies != Copies::All;
+    pub(crate) fn group_of(
+        &self,
+        namespace: NamespaceId,
+        slot: usize,
+        value_len: usize,
+    ) -> GroupId {
+        let is_spare = self.is_replica_of(slot)
+            && value_len >= self.quotas[namespace.index()].spare_from_bytes;
         if is_spare { GroupId::of(namespace).spare() } else { GroupId::of(namespace) }
     }
 

@@ -17,11 +17,15 @@ pub struct CopySource {
     /// Whether the sender has seen all changes of expiry, which have no version of their own. If
     /// not, the local expiry stays for equal versions.
     pub has_current_expiry: bool,
+    /// Whether it is part of a bulk transfer. If memory is nearly full, such a value goes straight to flash,
+    /// so that it pushes nothing out.
+    pub is_transfer: bool,
 }
 
 impl CopySource {
-    pub(crate) const CURRENT: Self =
-        Self { current_until: Version(u64::MAX), has_current_expiry: true };
+    /// A copy that is known to be current.
+    pub const CURRENT: Self =
+        Self { current_until: Version(u64::MAX), has_current_expiry: true, is_transfer: false };
 }
 
 /// What happened to an item that another node sent.

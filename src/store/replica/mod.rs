@@ -13,12 +13,14 @@ pub(crate) mod retired;
 use crate::log::RecordLog;
 use crate::log::arena::{Place, Segment};
 use crate::log::record::{KeyRoom, Record};
+use crate::namespaces::RetentionChange;
 use crate::replica::forgotten::Forgotten;
 use crate::replica::merge::{CopySource, MergeOutcome};
 use crate::state::{Store, WalkPosition};
-use crate::stripe::StoreRequest;
+use crate::stripe::{StoreRequest, WriteOrigin};
 use crate::values::found::StoredItem;
 use crate::walk::{FullWalk, WALK_ITEMS};
+use ringcached_flash::Flash;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp, Version};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
@@ -62,9 +64,11 @@ impl<'a> StoreReplica<'a> {
         source: CopySource,
     ) -> MergeOutcome {
         self.store.flushes().flush_if_due(now);
-        let request = StoreRequest { key, now, large_value: None, is_copy: true };
-        self.store
-            .write(request, |stripe| stripe.merge(&self.store.shared, request, copied, source))
+        let origin = if source.is_transfer { WriteOrigin::Transfer } else { WriteOrigin::Copy };
+        let request = StoreRequest { key, now, large_value: None, origin };
+        self.store.write(key.hash, now, |stripe| {
+            stripe.merge(&self.store.shared, request, copied, source)
+        })
     }
 
     /// Shows the item or tombstone with this hash, whatever its key. It may have expired a moment ago.
@@ -131,10 +135,12 @@ impl<'a> StoreReplica<'a> {
         self.store.shared.digests.of_slot(slot)
     }
 
-    /// Whether memory is so full that more items would soon cause evictions.
+    /// Whether the store is so full that more items would soon cause evictions.
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
-        self.store.shared.memory.is_over(self.store.shared.memory.limit() / 4)
+        let shared = &self.store.shared;
+        let has_room = |flash: &Arc<Flash>| flash.head() < flash.capacity() / 4 * 3;
+        shared.memory.is_nearly_full() && !shared.flash.as_ref().is_some_and(has_room)
     }
 
     /// From now on each delete leaves a tombstone, and so does each other change that finds no item.
@@ -149,11 +155,11 @@ impl<'a> StoreReplica<'a> {
         self.store.shared.misses.mark_slots_lost(slots, self.slots(), now);
     }
 
-    /// Sets, for each slot, whether this node only holds its replicas. That matters for the namespaces
-    /// that do not ask for all copies, and only for the order of eviction.
+    /// Sets, for each slot, whether this node only holds its replicas. That matters with flash and for the
+    /// namespaces that do not ask for all copies, and only for the order of eviction.
     pub fn set_replica_slots(self, slots: Arc<[bool]>) {
         if slots != self.store.retention.load().replica_slots() {
-            self.store.change_retention(None, Some(slots));
+            self.store.change_retention(RetentionChange::ReplicaSlots(slots));
             self.store.crawler.locked().regroup_all();
         }
     }

@@ -16,6 +16,10 @@ pub(crate) struct StripeCounters {
     pub(crate) flushed: u64,
     pub(crate) reads_expired: u64,
     pub(crate) reads_flushed: u64,
+    pub(crate) evicted_from_flash: u64,
+    pub(crate) bytes_evicted_from_flash: u64,
+    pub(crate) rereads: u64,
+    pub(crate) promoted: u64,
 }
 
 /// Statistics of a store: its present state, and counters since its start.
@@ -53,6 +57,23 @@ pub struct StoreStats {
     pub reads_flushed: u64,
     /// Reads that found nothing.
     pub misses: MissCounts,
+    /// The items whose values are on flash.
+    pub flash: FlashItemStats,
+}
+
+/// The items whose values are on flash, and their counters since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlashItemStats {
+    /// Their number.
+    pub items: u64,
+    /// Bytes of their values.
+    pub bytes: u64,
+    /// Values that have come back to memory.
+    pub promoted: u64,
+    /// Items that were evicted while their values were on flash.
+    pub evicted: u64,
+    /// Bytes of their values.
+    pub evicted_bytes: u64,
 }
 
 /// What a store holds of one namespace, and its counters since the start.
@@ -66,6 +87,10 @@ pub struct NamespaceStats {
     pub evicted: u64,
     /// Writes and copies that did not fit into the maximum.
     pub refused: u64,
+    /// Those of the items whose values are on flash.
+    pub flash_items: u64,
+    /// Bytes of these values. They are not part of `bytes`.
+    pub flash_bytes: u64,
 }
 
 impl NamespaceStats {
@@ -74,6 +99,8 @@ impl NamespaceStats {
         self.bytes += other.bytes;
         self.evicted += other.evicted;
         self.refused += other.refused;
+        self.flash_items += other.flash_items;
+        self.flash_bytes += other.flash_bytes;
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn compose<'a>(
 
 /// Parses the value as a decimal number, for `incr` and `decr`.
 pub(crate) fn number_of(found: &StoredItem<'_>, scratch: &mut Vec<u8>) -> Option<u64> {
-    if found.large_value.is_some() {
+    if !found.record.is_inline() {
         return None;
     }
     scratch.clear();

@@ -5,6 +5,7 @@
 //! eviction and compaction are in [`crate::eviction::reclaim`].
 
 mod compose;
+mod flash;
 mod overwrite;
 pub(crate) mod precedent;
 
@@ -12,7 +13,7 @@ use crate::config::StoreConfig;
 use crate::eviction::reclaim::{EvictionDebt, Reclaimer};
 use crate::eviction::trim::Trim;
 use crate::log::arena::Place;
-use crate::log::queue_id::{GroupId, QueueId};
+use crate::log::queue_id::{GroupId, QueueId, QueueKind};
 use crate::log::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use crate::log::{RecordLog, Written};
 use crate::namespaces::retention::Retention;
@@ -60,8 +61,16 @@ pub(crate) struct StoreRequest<'a> {
     pub(crate) now: Timestamp,
     /// A large value that may be stored without a copy, if the operation writes exactly this value.
     pub(crate) large_value: Option<&'a SharedValue>,
-    /// Whether another node has already accepted the write.
-    pub(crate) is_copy: bool,
+    pub(crate) origin: WriteOrigin,
+}
+
+/// The source of a write. Unless that is a client, another node has already accepted the write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WriteOrigin {
+    Client,
+    Copy,
+    /// A copy in a bulk transfer.
+    Transfer,
 }
 
 /// Whether an operation needs the existing value as a number.
@@ -206,6 +215,7 @@ impl Stripe {
     }
 
     /// Like [`Stripe::find`], for a key whose index entry points to `place`.
+    #[inline]
     fn item_at(
         &mut self,
         shared: &StoreShared,
@@ -292,42 +302,21 @@ impl Stripe {
             shared.digests.replace(request.key.hash, entries[0], entries[1]);
             return Some(present);
         }
-        let large_value = record.large_value();
         let mut value = std::mem::take(&mut self.scratch);
         value.clear();
-        if large_value.is_none() {
-            record.append_value(&mut value);
-        }
-        let len = record.value_len();
-        let payload =
-            large_value.map_or(Payload::Inline(&value), |number| Payload::Large { number, len });
-        let new = NewRecord {
-            key: request.key.key,
-            version: meta.version,
-            expiry,
-            flags: meta.flags,
-            cas: record.own_cas(),
-            age_ms: meta.age_ms,
-            recache,
-            payload,
-            tombstone: false,
-            second: shared.second(request.now),
-            uses: present.uses,
-            fetched: meta.fetched,
+        let payload = match (record.large_value(), record.extent()) {
+            (Some(number), _) => Payload::Large { number, len: record.value_len() },
+            (_, Some(extent)) => Payload::Flash(extent),
+            (None, None) => {
+                record.append_value(&mut value);
+                Payload::Inline(&value)
+            }
         };
+        let second = shared.second(request.now);
+        let new =
+            NewRecord { expiry, recache, second, ..record.with_payload(request.key.key, payload) };
         drop(segment);
-        shared.count_moved(self.number);
-        let retention = self.log.retention();
-        let namespace = retention.namespace_of(request.key.key, meta.flags);
-        let group = retention.group_of(namespace, shared.digests.slot(request.key.hash));
-        let room = self.reclaimer.segment_with_room(
-            &mut self.log,
-            shared,
-            group.queue(present.queue.kind),
-            new.words(),
-            request.now,
-        );
-        let written = room.and_then(|room| self.log.rewrite(shared, request.key.hash, room, &new));
+        let written = self.rewrite(shared, request, present.queue.kind, &new);
         if written.is_some() {
             shared.digests.replace(request.key.hash, entries[0], entries[1]);
         }
@@ -336,6 +325,33 @@ impl Stripe {
         // room.
         present.place = written.or_else(|| shared.index.place(request.key.hash))?;
         Some(present)
+    }
+
+    /// Appends a new record of an existing item to a queue. Returns none if there is no room, or the search
+    /// for it has evicted the item.
+    fn rewrite(
+        &mut self,
+        shared: &StoreShared,
+        StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
+        kind: QueueKind,
+        new: &NewRecord<'_>,
+    ) -> Option<Place> {
+        shared.count_moved(self.number);
+        let retention = self.log.retention();
+        let bytes_in_memory = if kind == QueueKind::Stubs { 0 } else { new.value_len() };
+        let namespace = retention.namespace_of(key, new.flags);
+        let group = retention.group_of(namespace, shared.digests.slot(hash), bytes_in_memory);
+        // The new record may refer to the old one's large value, which must not go to flash meanwhile.
+        self.log.pin(hash);
+        let room = self.reclaimer.segment_with_room(
+            &mut self.log,
+            shared,
+            group.queue(kind),
+            new.words(),
+            now,
+        );
+        self.log.unpin(hash);
+        self.log.rewrite(shared, hash, room?, new)
     }
 
     fn write(
@@ -413,7 +429,7 @@ impl Stripe {
             self.log.counts_mut().total += u64::from(same.is_none());
             return Ok(written);
         }
-        let group = self.log.retention().group_of(namespace, shared.digests.slot(hash));
+        let group = self.log.retention().group_of(namespace, shared.digests.slot(hash), len);
         let words = new.words();
         let bytes = new.charge();
         if let Some(max) = self.log.retention().quota(group).max
@@ -425,8 +441,9 @@ impl Stripe {
         if let Payload::Large { number, .. } = &mut new.payload {
             *number = self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?;
         }
-        let queue = group.queue(match present {
-            Some(present) => present.queue.kind,
+        let queue = group.queue(match present.map(|present| present.queue.kind) {
+            Some(QueueKind::Stubs) => QueueKind::Small,
+            Some(kind) => kind,
             None => self.log.queue_for_new(group, hash),
         });
         let Some(segment) =
@@ -491,7 +508,8 @@ impl Stripe {
         }
         let quota = self.log.retention().quota(group);
         if !shared.evicts || quota.when_full == WhenFull::Refuse {
-            return request.is_copy && shared.usage.of(group) + bytes <= quota.max_with_copies();
+            return request.origin != WriteOrigin::Client
+                && shared.usage.of(group) + bytes <= quota.max_with_copies();
         }
         self.reclaimer.owe_to_namespace(group, bytes);
         true
@@ -666,7 +684,8 @@ impl Stripe {
         }
     }
 
-    /// Compares the local value with another one.
+    /// Compares the local value with another one of its version. Two rivals only meet while their copies are
+    /// in flight, so a value that has gone to flash since is taken to be equal.
     fn compare_value(
         &mut self,
         shared: &StoreShared,
@@ -675,6 +694,9 @@ impl Stripe {
     ) -> Ordering {
         let place = present.place;
         let Some(segment) = shared.arena.segment(place.segment) else { return Ordering::Equal };
+        if present.queue.kind == QueueKind::Stubs {
+            return Ordering::Equal;
+        }
         let mut local_value = std::mem::take(&mut self.scratch);
         local_value.clear();
         shared.stored_item(Record::at(&segment, place.word)).append_value(&mut local_value);
@@ -699,6 +721,12 @@ impl Stripe {
             entry.and_then(|place| self.item_at(shared, request, place, ValueParsing::Skipped));
         if present.is_none() && self.collides_with_protected(shared, request.key, entry) {
             return MergeOutcome::NoRoom;
+        }
+        if request.origin == WriteOrigin::Transfer
+            && present.as_ref().is_none_or(|present| present.queue.kind == QueueKind::Stubs)
+            && let Some(extent) = self.send_to_flash(shared, request.key, copied.version, body)
+        {
+            return self.store_stub(shared, request, copied, body, extent);
         }
         let draft = ItemDraft {
             flags: body.flags,

@@ -27,12 +27,12 @@ pub(crate) fn overwrite(
 ) -> Option<Written> {
     let ExistingRecord { place, old, .. } = present?;
     let words = new.words();
-    if new.is_large() || words > WORDS_MAX && shared.evicts {
+    if !new.is_inline() || words > WORDS_MAX && shared.evicts {
         return None;
     }
     let locked = shared.arena.segment(place.segment)?;
     let record = Record::at(&locked, place.word);
-    if record.large_value().is_some() || words != record.words() {
+    if !record.is_inline() || words != record.words() {
         return None;
     }
     let segment = locked.share();

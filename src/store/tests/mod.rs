@@ -1,6 +1,7 @@
 //! The store compared with a plain map, at its limit, and under many threads.
 
 mod expiry;
+mod flash;
 mod full_walk;
 mod import;
 mod largest;
@@ -39,6 +40,7 @@ pub(crate) fn config(memory: u64) -> StoreConfig {
         node: 1,
         evicts: true,
         threads: 4,
+        flash: None,
     }
 }
 

@@ -262,7 +262,7 @@ fn merge_late(cache: &TestCache, version: u64, current_until: u64) -> MergeOutco
     };
     let copied =
         ReplicatedItem { version: Version(version), expiry: Expiry::Never, body: Some(body) };
-    let source = CopySource { current_until: Version(current_until), has_current_expiry: true };
+    let source = CopySource { current_until: Version(current_until), ..CopySource::CURRENT };
     cache.store.replica().merge_from(
         HashedKey::new(SEED, Key::new(b"key").unwrap()),
         cache.now,

@@ -1,16 +1,17 @@
 //! A view of a stored item, valid while the store holds its locks.
 
-use crate::log::record::Record;
+use crate::log::record::{INLINE_VALUE_BYTES_MAX, Record};
 use crate::values::large::SharedValue;
+use ringcached_flash::Extent;
 use ringcached_protocol::item::Meta;
 
 /// A stored item, or a tombstone, as the store shows it to a callback.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct StoredItem<'a> {
     /// Access times are relative to this second.
     pub(crate) epoch_s: u32,
     pub(crate) record: Record<'a>,
-    /// The value, if it is a large one.
+    /// The value, if it is a large one or was loaded from flash.
     pub(crate) large_value: Option<SharedValue>,
 }
 
@@ -36,6 +37,19 @@ impl StoredItem<'_> {
         self.record.value_len()
     }
 
+    /// Whether the value has to be [loaded](crate::StoreFlash::load) before it can be used.
+    #[inline]
+    #[must_use]
+    pub fn is_on_flash(&self) -> bool {
+        self.record.is_stub() && self.large_value.is_none()
+    }
+
+    /// The place of the value, if it is on flash.
+    #[must_use]
+    pub fn extent(&self) -> Option<Extent> {
+        self.record.extent()
+    }
+
     /// Bytes of this node's memory that the item takes, with all overhead.
     #[must_use]
     pub fn memory(&self) -> usize {
@@ -48,16 +62,25 @@ impl StoredItem<'_> {
     #[inline]
     #[must_use]
     pub fn large_value(&self) -> Option<SharedValue> {
-        self.large_value.clone()
+        self.large_value
+            .as_ref()
+            .filter(|value| value.as_ref().len() > INLINE_VALUE_BYTES_MAX)
+            .cloned()
     }
 
     /// Appends the value to `out`.
+    ///
+    /// # Panics
+    /// If it [is on flash](Self::is_on_flash).
     #[expect(clippy::inline_always, reason = "it is on the path of every read, in another crate")]
     #[inline(always)]
     pub fn append_value(&self, out: &mut Vec<u8>) {
         match &self.large_value {
             Some(value) => out.extend_from_slice(value.as_ref()),
-            None => self.record.append_value(out),
+            None => {
+                assert!(self.record.is_inline(), "the value is not in memory");
+                self.record.append_value(out);
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Background work in short steps: removes expired items, evicts after the limit was lowered, and
-//! frees unused memory.
+//! Background work in short steps: removes expired items, evicts after the limit was lowered, moves idle
+//! values to flash, and frees unused memory.
 
 use crate::log::arena::{Place, Segment};
-use crate::log::queue_id::QueueId;
+use crate::log::queue_id::{QueueId, QueueKind};
 use crate::log::record::Record;
 use crate::log::{LiveRecord, RecordLog};
 use crate::state::{CrawlPosition, Store, WalkPosition, lock};
@@ -72,7 +72,12 @@ impl Store {
             let from = crawler.from.within(segment);
             if from.word == 0 {
                 let expired = segment.expires_from_s.load(Ordering::Relaxed) <= now.unix_s();
-                if !expired && !flushed && crawler.regrouping_rounds == 0 {
+                let may_have_idle = idle_limit_s(log).is_some()
+                    && segment.queue().kind != QueueKind::Stubs
+                    && log
+                        .retention()
+                        .suits_flash(segment.value_len_max.load(Ordering::Relaxed) as usize);
+                if !expired && !flushed && !may_have_idle && crawler.regrouping_rounds == 0 {
                     return (0, None);
                 }
                 // Each record that stays sets it again.
@@ -82,6 +87,17 @@ impl Store {
             let (checked, word) = self.crawl_records(log, segment, place, records_max, now);
             if crawler.regrouping_rounds > 0 && segment.queue() != QueueId::TOMBSTONES {
                 self.regroup(log, segment, place, word.unwrap_or(segment.filled()));
+            }
+            if let Some(last_second) =
+                idle_limit_s(log).and_then(|idle_s| self.shared.second(now).checked_sub(idle_s))
+            {
+                self.demote_idle(
+                    log,
+                    segment,
+                    place,
+                    word.unwrap_or(segment.filled()),
+                    last_second,
+                );
             }
             (checked, word.map(|word| WalkPosition { word, ..from }))
         });
@@ -101,6 +117,32 @@ impl Store {
                 }
             }
             place.word += Record::at(segment, place.word).words() as u32;
+        }
+    }
+
+    /// Moves the values from `place` up to the word `end` to flash if they were last used by `last_second`, as
+    /// far as the disk has time for them.
+    fn demote_idle(
+        &self,
+        log: &mut RecordLog,
+        segment: &Segment,
+        mut place: Place,
+        end: u32,
+        last_second: u32,
+    ) {
+        let shared = &self.shared;
+        let has_time = || shared.flash.iter().all(|flash| flash.has_time_to_spare());
+        while place.word < end
+            && has_time()
+            && !log.retention().protects(segment.queue().group, &shared.usage)
+        {
+            let record = Record::at(segment, place.word);
+            if record.accessed_second() <= last_second
+                && let Some(live) = LiveRecord::at(shared, place.segment, segment, place.word)
+            {
+                log.demote(shared, live);
+            }
+            place.word += record.words() as u32;
         }
     }
 
@@ -140,6 +182,10 @@ impl Store {
         log.counts_mut().checked += checked;
         (checked, (word < segment.filled()).then_some(word))
     }
+}
+
+fn idle_limit_s(log: &RecordLog) -> Option<u32> {
+    log.retention().flash_policy()?.item_age_s
 }
 
 #[cfg(test)]

@@ -22,6 +22,9 @@ pub(crate) const WALK_ITEMS: usize = 500;
 pub struct FullWalk {
     /// The position reached in each segment, by segment number.
     positions: Vec<WalkPosition>,
+    /// The numbers of the segments in the order of the walk, unless that is their own.
+    order: Vec<u32>,
+    /// The segments that this round has passed.
     segment: u32,
     /// The store's count of moves when this round began.
     moved_before: u64,
@@ -91,18 +94,33 @@ impl Store {
             return std::mem::replace(&mut walk.moved_before, moved) != moved
                 && walk.round < ROUNDS_MAX;
         }
-        let number = walk.segment as usize;
-        if walk.round == 0 && number == 0 && walk.positions.is_empty() {
+        if walk.round == 0 && walk.positions.is_empty() {
             walk.moved_before = self.shared.moved();
+            walk.order = self.order_for_flash();
         }
+        let segment = walk.order.get(walk.segment as usize).copied().unwrap_or(walk.segment);
+        let number = segment as usize;
         if walk.positions.len() <= number {
             walk.positions.resize(number + 1, WalkPosition::default());
         }
-        let from = WalkPosition { segment: walk.segment, ..walk.positions[number] };
+        let from = WalkPosition { segment, ..walk.positions[number] };
         let (reached, next) = scan(from);
         walk.positions[number] = reached;
         walk.segment += u32::from(next.is_none());
         true
+    }
+
+    /// Puts the items in memory first, because they are the hot ones, and the others in the order of the file.
+    fn order_for_flash(&self) -> Vec<u32> {
+        let segments = if self.shared.flash.is_some() { self.shared.arena.numbers() } else { 0 };
+        let mut order: Vec<u32> = (0..segments).collect();
+        order.sort_by_cached_key(|&number| {
+            let first = self.with_locked_segment(number, |_, segment| {
+                (segment.filled() > 0).then(|| Record::at(segment, 0).extent())?
+            });
+            first.flatten().map(|extent| extent.position)
+        });
+        order
     }
 
     /// Shows some items of a segment. Returns the position it reached, and where to continue in the

@@ -120,6 +120,7 @@ impl HotItems {
         let Some(entry) = shared.index.hold(hash) else { return };
         let Some(record) = shared.record(&entry) else { return };
         if record.is_tombstone()
+            || record.is_stub()
             || record.words() > WORDS_MAX
             || !record.is_fully_counted(shared.second(now))
         {

@@ -12,6 +12,7 @@ use crate::values::pool::Pool;
 use crate::worker::hot_items::HotItems;
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::KeyHash;
+use std::convert::Infallible;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -76,6 +77,25 @@ impl WorkerStore {
         visit: impl FnOnce(&StoredItem<'_>) -> R,
         counts: impl FnOnce(&R) -> bool,
     ) -> Option<R> {
+        let Ok(found) =
+            self.read_filling(key, now, mode, |_| Ok::<_, Infallible>(()), visit, counts);
+        found
+    }
+
+    /// Like [`Self::read_counting_if`], but an item whose value is on flash goes through `fill` first.
+    ///
+    /// # Errors
+    /// That of `fill`. The read has left no trace then.
+    #[inline]
+    pub fn read_filling<R, E>(
+        &self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        mode: ReadMode,
+        fill: impl FnOnce(&mut StoredItem<'_>) -> Result<(), E>,
+        visit: impl FnOnce(&StoredItem<'_>) -> R,
+        counts: impl FnOnce(&R) -> bool,
+    ) -> Result<Option<R>, E> {
         let store = &*self.store;
         store.flushes().flush_if_due(now);
         let shared = &store.shared;
@@ -90,11 +110,20 @@ impl WorkerStore {
         } else {
             entry = shared.index.hold(key.hash);
             match store.look_up(entry.as_ref(), key, now) {
-                Ok(record) => shared.stored_item(record),
+                Ok(record) if record.is_inline() => {
+                    StoredItem { epoch_s: shared.epoch_s, record, large_value: None }
+                }
+                Ok(record) => {
+                    let mut item = shared.stored_item(record);
+                    if record.is_stub() {
+                        fill(&mut item)?;
+                    }
+                    item
+                }
                 Err(miss) => {
                     drop(entry);
                     store.handle_miss(miss, key, now, mode);
-                    return None;
+                    return Ok(None);
                 }
             }
         };
@@ -108,7 +137,7 @@ impl WorkerStore {
         drop(item);
         drop((copy, entry));
         self.hot.count_hit(store, key.hash, now);
-        Some(result)
+        Ok(Some(result))
     }
 
     /// See [`Store::prefetch`].

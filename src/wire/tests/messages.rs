@@ -141,10 +141,11 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 floor: 9,
                 current_until: 8,
                 sequence: 3,
+                is_transfer: false,
                 items: vec![ITEM, TOMBSTONE],
                 receipts: b"r",
             }),
-            r";\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x03\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\x06\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01\x04\x02\x01k\x05\x00\x00\x00\x01r",
+            r"<\x00\x00\x00\x02\xfcp\x11\x01\x00\t\x08\x03\x00\x02\x06user:1\xfd\x08\x07\x06\x05\x04\x03\x02\x01\xfc\x00\xd2Ik\x01\xfb,\x01\x06\xfcp\x11\x01\x00\x01\x00\x01\x03v\r\n\x01\x04\x02\x01k\x05\x00\x00\x00\x01r",
         ),
         (Message::Ack(Ack { call: 1, accepted: true }), r"\x03\x00\x00\x00\x03\x01\x01"),
         (
@@ -411,6 +412,7 @@ fn list_and_key_lengths_are_limited() {
             floor: 0,
             current_until: 8,
             sequence: 3,
+            is_transfer: false,
             items: vec![TOMBSTONE; count],
             receipts: &[],
         }))
@@ -430,6 +432,7 @@ fn list_and_key_lengths_are_limited() {
             floor: 0,
             current_until: 8,
             sequence: 3,
+            is_transfer: false,
             items: vec![item],
             receipts: &[],
         }));
@@ -447,6 +450,7 @@ fn claimed_list_length_is_not_trusted() {
         floor: 0,
         current_until: 8,
         sequence: 3,
+        is_transfer: false,
         items: vec![],
         receipts: &[],
     }));
@@ -482,6 +486,7 @@ fn frames_hold_the_largest_item() {
         floor: u64::MAX,
         current_until: 8,
         sequence: 3,
+        is_transfer: false,
         items: vec![item],
         receipts: &[],
     });
@@ -553,6 +558,7 @@ impl Parts {
                 floor: 300,
                 current_until: 8,
                 sequence: 3,
+                is_transfer: false,
                 items: texts.map(Self::item).collect(),
                 receipts: self.first(),
             }),

@@ -66,7 +66,11 @@ fn the_variants_in_messages_never_change() {
         "attempt: ",
         "First Retry Inquiry Removal Relayed",
     );
-    check(&[1, 0, 1], "replies: [", "Done Failed Refused Postponed ForMirror Unconfirmed");
+    check(
+        &[1, 0, 1],
+        "replies: [",
+        "Done Failed Refused Postponed ForMirror Unconfirmed Unreadable",
+    );
     check(
         &[1, 0, 1, 0],
         "outcome: ",

@@ -10,6 +10,7 @@ mod client;
 mod client_faults;
 mod demo;
 mod failover;
+mod flash;
 mod flush;
 mod history;
 mod incidents;

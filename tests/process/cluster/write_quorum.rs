@@ -76,8 +76,9 @@ fn a_node_without_a_quorum_refuses_writes() {
     assert_ne!(cluster[0].stat("stats cluster", "writes_refused"), before);
     cluster.start_node(1);
     wait_until_all_serve(&cluster);
+    // The second node may never have refused any, so it need not log a change.
+    cluster[0].wait_for_log("writes are accepted: 2 nodes are serving");
     for node in &cluster {
-        node.wait_for_log("writes are accepted: 2 nodes are serving");
         assert_eq!(node.stat("stats cluster", "takes_writes"), "yes");
         wait_until("writes are accepted", || {
             (0..50).all(|number| is_stored(&mut node.connect(), number))

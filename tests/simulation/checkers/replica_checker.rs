@@ -74,12 +74,13 @@ impl World {
         let mut items = Items::new();
         let mut walk = FullWalk::default();
         while up.parts.store.walk_all(&mut walk, now, |key, found| {
-            let value = (!found.is_tombstone()).then(|| {
-                let mut value = Vec::new();
-                found.append_value(&mut value);
-                value
-            });
-            items.insert(key.bytes().to_vec(), Replica { version: found.meta().version.0, value });
+            let value = up.value_of(found);
+            if value.is_some() || found.is_tombstone() {
+                items.insert(
+                    key.bytes().to_vec(),
+                    Replica { version: found.meta().version.0, value },
+                );
+            }
             true
         }) {}
         items

@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod cold_keys;
 pub(crate) mod conditions;
+pub(crate) mod disk;
 pub(crate) mod faults;
 pub(crate) mod filler;
 pub(crate) mod incompatible_nodes;

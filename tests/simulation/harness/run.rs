@@ -4,6 +4,7 @@ use crate::checkers::history::{Batch, History};
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::cold_keys::{CREATION_ROUNDS, ColdKeys};
 use crate::harness::conditions::Conditions;
+use crate::harness::disk::DiskQuality;
 use crate::harness::faults::{Fault, Faults, GRACE_MS, Kind};
 use crate::harness::filler::Filler;
 use crate::harness::requests::Request;
@@ -36,6 +37,8 @@ pub(crate) struct Plan {
     pub(crate) work_ms: u64,
     pub(crate) faults: Faults,
     pub(crate) conditions: Conditions,
+    /// None for nodes without flash.
+    pub(crate) disks: Option<DiskQuality>,
 }
 
 impl Plan {
@@ -55,6 +58,7 @@ impl Plan {
         work_ms: 3000,
         faults: Faults::NONE,
         conditions: Conditions::Ample,
+        disks: None,
     };
 }
 

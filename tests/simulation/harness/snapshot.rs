@@ -60,11 +60,10 @@ impl World {
                 return;
             };
             let meta = found.meta();
-            let body = (!found.is_tombstone()).then(|| {
-                let mut value = Vec::new();
-                found.append_value(&mut value);
-                (meta, value)
-            });
+            let body = up.value_of(found).map(|value| (meta, value));
+            if body.is_none() && !found.is_tombstone() {
+                return store.replica().forgotten().raise(store.replica().slot(hash), meta.version);
+            }
             let key = key.bytes().to_vec();
             let version = meta.version;
             let expiry = meta.expiry;

@@ -1,6 +1,7 @@
 //! The nodes, the packets and frames between them, and the clock.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::disk::{DiskQuality, NodeDisk};
 use crate::harness::faults::Kind;
 use crate::harness::incompatible_nodes::Incompatibility;
 use crate::harness::namespaces::options_for;
@@ -59,6 +60,7 @@ pub(crate) struct World {
     /// Clients use only the first `regular_nodes` nodes.
     pub(crate) regular_nodes: usize,
     pub(crate) conditions: Conditions,
+    disks: Option<DiskQuality>,
     layout: Layout,
     /// What is in the config files of all nodes.
     pub(super) options: ClusterOptions,
@@ -157,6 +159,7 @@ pub(crate) struct Up {
     transfer: SlotTransfer,
     remover: Remover,
     reporter: OutboxReporter,
+    pub(crate) disk: Option<NodeDisk>,
     pub(crate) agent: Agent,
     pub(crate) node: NodeParts,
     pub(crate) parts: Arc<ReplicationParts>,
@@ -277,6 +280,7 @@ impl World {
             nodes: Vec::new(),
             regular_nodes: nodes,
             conditions: plan.conditions,
+            disks: plan.disks,
             options: ClusterOptions {
                 copies,
                 strict_quorum: plan.strict_quorum,
@@ -384,6 +388,9 @@ impl World {
         self.nodes[number].warm_file = Snapshot::default();
         self.nodes[number].generation = now.unix_ms();
         let info = self.info(number, now.unix_ms());
+        let disk = self
+            .disks
+            .map(|quality| NodeDisk::new(quality, layout.seed ^ info.node.0 ^ now.unix_ms()));
         let config = StoreConfig {
             memory: self.conditions.memory_bytes(number),
             item_bytes_max: 1 << 20,
@@ -392,26 +399,16 @@ impl World {
             node: info.node.0,
             evicts: true,
             threads: 1 + self.workers,
+            flash: disk.as_ref().map(NodeDisk::tier),
         };
         let store = Store::new(&config, now);
-        let namespaces = self.options.namespaces.clone();
-        store.set_namespaces(&namespaces.clone().into());
+        store.set_namespaces(&self.options.namespaces.clone().into());
         snapshot.restore_into(&store, layout.seed, now);
         let saved_ring = snapshot.ring().as_ref().map_or(0, Ring::fingerprint);
         let info = NodeInfo { is_warm: store.stats().items > 0, saved_ring, ..info };
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
         let view = SharedView::new(ClusterView::settled(&ring));
-        let read_from = self.read_from;
-        let settings = Settings {
-            threads: 1 + self.workers,
-            layout: Layout { copies: self.options.copies, ..layout },
-            read_from,
-            min_nodes_for_writes: self.min_nodes_for_writes,
-            strict_quorum: self.options.strict_quorum,
-            deadline_ms: self.deadline_ms,
-            namespaces,
-            ..Settings::default()
-        };
+        let settings = self.node_settings(layout);
         store.replica().keep_tombstones();
         let node = NodeParts::new(
             info.node,
@@ -438,12 +435,26 @@ impl World {
             transfer,
             remover: Remover::new(&node.worker(1)),
             reporter,
+            disk,
             agent,
             node,
             parts,
             links: BTreeMap::new(),
         });
         self.process_effects(number);
+    }
+
+    fn node_settings(&self, layout: Layout) -> Settings {
+        Settings {
+            threads: 1 + self.workers,
+            layout: Layout { copies: self.options.copies, ..layout },
+            read_from: self.read_from,
+            min_nodes_for_writes: self.min_nodes_for_writes,
+            strict_quorum: self.options.strict_quorum,
+            deadline_ms: self.deadline_ms,
+            namespaces: self.options.namespaces.clone(),
+            ..Settings::default()
+        }
     }
 
     fn clock_of(&self, number: usize) -> Clock {
@@ -702,6 +713,10 @@ impl World {
                 up.ticked_at_ms = now_ms;
                 up.controller.handle_tick(now).unwrap();
             }
+            if is_running && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms))
+            {
+                up.controller.finish_events().unwrap();
+            }
             if is_running && is_its_turn {
                 // The next turn continues the transfer.
                 up.transfer.step(now, Waker::noop());
@@ -712,8 +727,8 @@ impl World {
             if self.remotes.is_some() && (now_ms + 70 * number as u64).is_multiple_of(REPORT_MS) {
                 up.reporter.tick();
             }
-            let has_ttls = self.conditions != Conditions::Ample;
-            if has_ttls && (now_ms + 300 * number as u64).is_multiple_of(CRAWL_MS) {
+            let has_work = self.conditions != Conditions::Ample || self.disks.is_some();
+            if has_work && (now_ms + 300 * number as u64).is_multiple_of(CRAWL_MS) {
                 while !up.parts.store.crawl(now, 1000).finished {}
             }
             self.process_effects(number);

@@ -392,6 +392,7 @@ fn a_newer_copy_that_reaches_the_primary_invalidates_its_mirrors() {
         floor: 0,
         current_until: 0,
         sequence: u64::MAX,
+        is_transfer: false,
         items,
     })
     .encode(&mut frame);

@@ -337,12 +337,9 @@ pub(super) fn copies_of(world: &World, key: &str) -> String {
 }
 
 fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
-    let parts = &world.nodes[node].up.as_ref()?.parts;
+    let up = world.nodes[node].up.as_ref()?;
+    let parts = &up.parts;
     let key =
         HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
-    parts.store.peek(key, parts.clock.now(), |item| {
-        let mut value = Vec::new();
-        item.append_value(&mut value);
-        value
-    })
+    parts.store.peek(key, parts.clock.now(), |item| up.value_of(item))?
 }

@@ -24,8 +24,21 @@ use shrink::shrink;
 #[test]
 #[ignore = "full suite"]
 fn random_schedules_keep_the_guarantees() {
-    let schedules = crate::range_from("SIMULATION_SCHEDULES", "0..8")
-        .map(|seed| Schedule::random(seed).with_applications());
+    check_all(random_schedules("0..8"));
+}
+
+#[test]
+#[ignore = "full suite"]
+fn random_schedules_with_flash_keep_the_guarantees() {
+    check_all(random_schedules("8..12").map(Schedule::with_flash));
+}
+
+fn random_schedules(seeds: &str) -> impl Iterator<Item = Schedule> {
+    let seeds = crate::range_from("SIMULATION_SCHEDULES", seeds);
+    seeds.map(|seed| Schedule::random(seed).with_applications())
+}
+
+fn check_all(schedules: impl Iterator<Item = Schedule>) {
     let failed: Vec<_> = schedules
         .filter_map(|schedule| {
             let failures = play(&schedule);

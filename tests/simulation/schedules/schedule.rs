@@ -1,6 +1,7 @@
 //! A cluster and the faults that it goes through, as plain data.
 
 use crate::harness::conditions::Conditions;
+use crate::harness::disk::DiskQuality;
 use crate::harness::random::Random;
 use crate::harness::run::Plan;
 
@@ -98,6 +99,14 @@ impl Schedule {
             _ => {}
         }
         Self { has_applications: self.has_writes, ..self }
+    }
+
+    /// Gives the nodes flash. Faulty disks come with tiny memory, and sound ones must not cost an item.
+    pub(super) fn with_flash(mut self) -> Self {
+        let is_faulty = self.plan.conditions.is_full() || self.seed.is_multiple_of(2);
+        self.plan.disks = Some(if is_faulty { DiskQuality::Faulty } else { DiskQuality::Sound });
+        self.plan.conditions = if is_faulty { Conditions::Full } else { self.plan.conditions };
+        self
     }
 }
 

@@ -7,7 +7,8 @@ use crate::differential::normalize::Normal;
 use crate::differential::random::Random;
 use crate::differential::step::{Protocol, Step};
 use crate::differential::{binary, meta, text};
-use crate::support::connection::{Answer, End};
+use crate::support::connection::{Answer, Connection, End};
+use crate::support::node::Node;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(crate) struct Comparison {
     theirs: SocketAddr,
     ours: SocketAddr,
     keys: Keys,
+    /// The nodes that are told to move their values to flash before each request.
+    flash_nodes: Vec<Connection>,
     /// The number of sequences so far, which gives each sequence keys of its own.
     runs: usize,
     /// The number of requests so far.
@@ -61,7 +64,13 @@ impl Side {
 
 impl Comparison {
     pub(crate) fn new(theirs: SocketAddr, ours: SocketAddr, keys: Keys) -> Self {
-        Self { theirs, ours, keys, runs: 0, steps: 0, occurrences: vec![0; DIFFERENCES.len()] }
+        let occurrences = vec![0; DIFFERENCES.len()];
+        Self { theirs, ours, keys, flash_nodes: Vec::new(), runs: 0, steps: 0, occurrences }
+    }
+
+    /// Has these nodes crawl before each request, which moves every value to flash if `ext_item_age` is zero.
+    pub(crate) fn crawl_on(&mut self, nodes: &[Node]) {
+        self.flash_nodes = nodes.iter().map(Node::connect).collect();
     }
 
     /// Sends the sequence of a seed. An error describes an unknown difference.
@@ -96,6 +105,9 @@ impl Comparison {
         let mut transcript = String::new();
         for (at, step) in steps.iter().enumerate() {
             self.steps += 1;
+            for node in &mut self.flash_nodes {
+                node.ask(&"lru_crawler crawl all\r\n".repeat(3), &"OK\r\n".repeat(3));
+            }
             let replacement = self.without_risky_noreply(step, &run);
             let step = replacement.as_ref().unwrap_or(step);
             let (_, their_answer, their_normal) = theirs.ask(step, &run);

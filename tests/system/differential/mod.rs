@@ -29,10 +29,15 @@ fn seeds() -> Range<u64> {
     from.parse().unwrap()..to.parse().unwrap()
 }
 
+fn some_seeds() -> Range<u64> {
+    let seeds = seeds();
+    seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4)
+}
+
 #[test]
 fn replies_match_memcached() {
     let node = Node::builder().standalone().threads(1).start();
-    assert_matches_memcached(Keys::Here, node.address(), seeds());
+    assert_matches_memcached(Keys::Here, node.address(), &[], seeds());
     node.stop();
 }
 
@@ -41,9 +46,7 @@ fn replies_match_memcached() {
 #[test]
 fn forwarded_replies_match_memcached() {
     let cluster = Cluster::builder().nodes(2).memory_mb(8).start_with_non_owner();
-    let seeds = seeds();
-    let some = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-    assert_matches_memcached(Keys::Remote, cluster[2].address(), some);
+    assert_matches_memcached(Keys::Remote, cluster[2].address(), &[], some_seeds());
 }
 
 /// A proxy parses the requests and writes the replies itself, so it gets all sequences.
@@ -51,14 +54,40 @@ fn forwarded_replies_match_memcached() {
 fn replies_through_a_proxy_match_memcached() {
     let cluster = Cluster::builder().nodes(3).start();
     let proxy = Proxy::of(&cluster);
-    assert_matches_memcached(Keys::Remote, proxy.address(), seeds());
+    assert_matches_memcached(Keys::Remote, proxy.address(), &[], seeds());
 }
 
-fn assert_matches_memcached(keys: Keys, server: SocketAddr, seeds: Range<u64>) {
+const ALL_ON_FLASH: &str = "-o ext_item_size=1,ext_item_age=0,ext_recache_rate=0";
+
+#[test]
+fn replies_from_flash_match_memcached() {
+    let cluster = Cluster::builder().nodes(1).flash_mb(1024).flags(ALL_ON_FLASH).start();
+    assert_matches_memcached(Keys::Here, cluster[0].address(), &cluster, some_seeds());
+}
+
+#[test]
+fn replies_from_flash_through_a_proxy_match_memcached() {
+    let cluster = Cluster::builder().nodes(3).flash_mb(512).flags(ALL_ON_FLASH).start();
+    let proxy = Proxy::of(&cluster);
+    assert_matches_memcached(Keys::Remote, proxy.address(), &cluster, some_seeds());
+}
+
+fn assert_matches_memcached(
+    keys: Keys,
+    server: SocketAddr,
+    flash_nodes: &[Node],
+    seeds: Range<u64>,
+) {
     let memcached = Memcached::start();
     let mut comparison = Comparison::new(memcached.address, server, keys);
+    comparison.crawl_on(flash_nodes);
     let failures: Vec<String> = seeds.filter_map(|seed| comparison.seed(seed).err()).collect();
     println!("keys {keys:?}: {} requests beside {}", comparison.steps, memcached.version);
+    if !flash_nodes.is_empty() {
+        let reads: usize = flash_nodes.iter().map(|node| node.count("stats", "get_extstore")).sum();
+        println!("{reads} reads from flash");
+        assert!(reads > comparison.steps / 20);
+    }
     for (difference, occurrences) in DIFFERENCES.iter().zip(&comparison.occurrences) {
         println!("{occurrences:6} {}", difference.why);
     }

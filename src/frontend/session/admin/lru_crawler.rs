@@ -13,6 +13,9 @@ use std::sync::Arc;
 /// The greatest class number in memcached. All items here are in class 1.
 const CLASS_MAX: i64 = 63;
 
+/// `lru_crawler crawl` has the crawler take its next step at once, which is over in less than a millisecond.
+const CRAWLED_RECORDS: u64 = 2000;
+
 pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
     let text: &[u8] = match (args.next(), args.next()) {
         // The crawler always runs, so it cannot be started.
@@ -21,7 +24,10 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
         (Some(b"sleep"), Some(micros)) => tuning::sleep(micros),
         (Some(b"tocrawl"), Some(items)) => tuning::to_crawl(items),
         (Some(b"crawl"), Some(classes)) => match Classes::parse(classes) {
-            Some(_) => reply::OK,
+            Some(_) => {
+                client.worker().store().crawl(client.now(), CRAWLED_RECORDS);
+                reply::OK
+            }
             None => Refusal::BadClass.reply(),
         },
         (Some(b"metadump"), Some(classes)) => {

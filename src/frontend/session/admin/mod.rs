@@ -24,7 +24,7 @@ use ringcached_protocol::memcache::text::{AdminCommand, reply};
 use ringcached_protocol::mux::MUX_VERSION;
 use ringcached_telemetry::Watcher;
 use std::sync::Arc;
-use tuning::{log_tuning, lru, slabs};
+use tuning::{extstore, log_tuning, lru, slabs};
 
 /// Minimum bytes of item memory: memcached's lower bound for `cache_memlimit`.
 const MEMORY_BYTES_MIN: u64 = 8 << 20;
@@ -77,6 +77,7 @@ pub(super) fn text(
         AdminCommand::Stats(args) => return stats::text(client, args, out),
         AdminCommand::Slabs(args) => answer(false, log_tuning(client, "slabs", slabs(args)), out),
         AdminCommand::Lru(args) => answer(false, log_tuning(client, "lru", lru(args)), out),
+        AdminCommand::Extstore(args) => answer(false, extstore(client, args), out),
         AdminCommand::Crawler(args) => return lru_crawler::text(client, args, out),
         AdminCommand::Watch(args) => return watching::text(client, args, out),
         AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),

@@ -1,9 +1,10 @@
-//! Commands that tune memcached's slabs and LRU queues. The store has neither: valid commands are
-//! accepted and change nothing.
+//! Commands that tune memcached's slabs, LRU queues and extstore. Those that mean nothing here are accepted
+//! if they are valid, and change nothing.
 
 use crate::session::client::ClientContext;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
+use ringcached_store::StoreFlash;
 
 /// The most microseconds that the crawler may sleep between two items.
 const SLEEP_MAX: u32 = 1_000_000;
@@ -73,6 +74,36 @@ fn tune(mut args: Tokens<'_>) -> Option<&'static [u8]> {
         return Some(b"ERROR hot/warm age factors must be greater than 0\r\n");
     }
     Some(reply::OK)
+}
+
+/// `extstore`
+pub(super) fn extstore(client: ClientContext<'_>, mut args: Tokens<'_>) -> &'static [u8] {
+    let (Some(name), Some(value)) = (args.next(), args.next()) else {
+        return Refusal::Unknown.reply();
+    };
+    let flash = client.worker().store().flash();
+    let mut policy = flash.map(StoreFlash::policy).unwrap_or_default();
+    match (name, count(value)) {
+        (b"item_size", Some(bytes)) => policy.item_size = bytes as usize,
+        (b"item_age", Some(seconds)) => policy.item_age_s = (seconds < u32::MAX).then_some(seconds),
+        (b"recache_rate", Some(rate)) => policy.recache_rate = rate,
+        (
+            b"low_ttl" | b"compact_under" | b"drop_under" | b"max_sleep" | b"drop_unread",
+            Some(_),
+        ) => {}
+        (b"free_memchunks", Some(_)) if args.next().and_then(count).is_some() => {}
+        (b"max_frag", _) if ratio(value).is_some() => {}
+        _ => return Refusal::Unknown.reply(),
+    }
+    let Some(flash) = flash.filter(|flash| flash.policy() != policy) else {
+        return log_tuning(client, "extstore", reply::OK);
+    };
+    flash.set_policy(policy);
+    client.log_change(
+        "extstore",
+        format_args!("{} is now {}", name.escape_ascii(), value.escape_ascii()),
+    );
+    reply::OK
 }
 
 /// `lru_crawler sleep`

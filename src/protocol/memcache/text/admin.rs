@@ -43,6 +43,8 @@ pub enum AdminCommand<'a> {
     Slabs(Tokens<'a>),
     /// `lru`, with the remaining words.
     Lru(Tokens<'a>),
+    /// `extstore`, with the remaining words.
+    Extstore(Tokens<'a>),
     /// `lru_crawler`, with the remaining words.
     Crawler(Tokens<'a>),
     /// `watch`: stream events, with the remaining words.
@@ -130,6 +132,7 @@ impl<'a> AdminCommand<'a> {
             b"cache_memlimit" => memory_limit(words),
             b"slabs" => Ok(Self::Slabs(words)),
             b"lru" => Ok(Self::Lru(words)),
+            b"extstore" => Ok(Self::Extstore(words)),
             b"lru_crawler" => Ok(Self::Crawler(words)),
             b"watch" => Ok(Self::Watch(words)),
             b"refresh_certs" => Ok(Self::RefreshCertificates),

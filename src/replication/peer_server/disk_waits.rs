@@ -1,0 +1,81 @@
+//! The calls of other nodes that wait for this node's disk, so that the calls after them need not.
+
+use super::jobs::{Jobs, NotifyLane};
+use crate::worker::Worker;
+use crate::worker::flash_wait::FlashWait;
+use ringcached_links::Link;
+use ringcached_wire::{FRAME_PREFIX_BYTES, Message};
+use std::sync::Arc;
+
+/// The most bytes of messages that wait on one lane. Beyond that, calls go on without waiting.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+
+/// What a message counts beside its bytes.
+const BESIDE_FRAME_BYTES: usize = 512;
+
+/// A message that is to be executed or sent when its wait is over.
+pub(super) struct DiskWait {
+    pub(super) link: Arc<Link>,
+    pub(super) wait: Box<FlashWait>,
+    frame: Vec<u8>,
+}
+
+impl DiskWait {
+    pub(super) fn message(&self) -> Message<'_> {
+        Message::decode(&self.frame[FRAME_PREFIX_BYTES..]).expect("this node has encoded it")
+    }
+}
+
+/// The waiting messages of one lane. Each wait ends within two seconds.
+pub(super) struct DiskWaits {
+    jobs: Jobs<DiskWait>,
+    bytes: usize,
+}
+
+impl DiskWaits {
+    pub(super) fn new(notify: &NotifyLane) -> Self {
+        Self { jobs: Jobs::new(notify), bytes: 0 }
+    }
+
+    /// Keeps a message until the wait is over. Gives the wait back if there is no need or no room for that.
+    #[inline(never)]
+    pub(super) fn add(
+        &mut self,
+        worker: &Worker,
+        link: &Arc<Link>,
+        message: &Message<'_>,
+        wait: Box<FlashWait>,
+    ) -> Option<Box<FlashWait>> {
+        if self.jobs.is_empty() {
+            self.jobs.clear_woken();
+        }
+        if self.bytes >= WAITING_BYTES_MAX || wait.is_over(worker, &self.jobs.next_waker()) {
+            return Some(wait);
+        }
+        let mut frame = Vec::new();
+        message.encode(&mut frame);
+        self.bytes += frame.len() + BESIDE_FRAME_BYTES;
+        self.jobs.add(DiskWait { link: Arc::clone(link), wait, frame });
+        None
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    /// Takes the messages whose waits are over.
+    pub(super) fn take_ended(&mut self, worker: &Worker) -> Vec<DiskWait> {
+        let mut ended = Vec::new();
+        for number in self.jobs.take_woken() {
+            let Some(job) = self.jobs.remove(number) else { continue };
+            if job.wait.is_over(worker, &self.jobs.next_waker()) {
+                self.bytes -= job.frame.len() + BESIDE_FRAME_BYTES;
+                ended.push(job);
+            } else {
+                self.jobs.add(job);
+            }
+        }
+        ended
+    }
+}

@@ -1,0 +1,256 @@
+//! The store's side of the flash tier.
+//!
+//! Memory stays the only authority: an item whose value is on flash keeps its key, version and metadata in a
+//! stub, and its digest doesn't change. Whoever needs the value [loads](StoreFlash::load) it outside all
+//! locks, and then looks at the item again. If the item has changed meanwhile, the load no longer matches.
+
+use crate::namespaces::RetentionChange;
+use crate::replica::merge::MergeOutcome;
+use crate::state::{Store, lock};
+use crate::stripe::{StoreRequest, WriteOrigin};
+use crate::values::found::StoredItem;
+use crate::values::large::SharedValue;
+use crate::values::pool::Pool;
+use ringcached_flash::{DiskBacklog, Extent, Flash, FlashReadError, PendingRead, WritePace};
+use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp, Version};
+use ringcached_ring::KeyHash;
+use ringcached_sync::Locked;
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Stubs that are dropped under one lock, and how often that is repeated in one tick. Together they keep up
+/// with a million values a second in a single stripe.
+const DROPPED_PER_STEP: usize = 1000;
+const DROP_STEPS_MAX: usize = 100;
+
+/// The flash of a store.
+#[derive(Clone, Debug)]
+pub struct FlashTier {
+    /// The log of values.
+    pub log: Arc<Flash>,
+    /// Which values go there at the start.
+    pub policy: FlashPolicy,
+}
+
+/// Which values go to flash, and which come back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlashPolicy {
+    /// Values with fewer bytes than this stay in memory, and are evicted from there.
+    pub item_size: usize,
+    /// Values that were not used for this many seconds go to flash even if memory is free.
+    pub item_age_s: Option<u32>,
+    /// Of the values that are read twice in a short while, one in this many comes back. With zero, none does.
+    pub recache_rate: u32,
+}
+
+impl Default for FlashPolicy {
+    fn default() -> Self {
+        Self { item_size: 512, item_age_s: None, recache_rate: 1 }
+    }
+}
+
+impl FlashPolicy {
+    #[inline]
+    pub(crate) fn item_bytes_min(self) -> usize {
+        self.item_size.max(1)
+    }
+}
+
+/// The operations of a store that has flash.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreFlash<'a> {
+    store: &'a Store,
+    log: &'a Flash,
+}
+
+/// The value of the item is on flash, and has not been loaded. Nothing was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OnFlash;
+
+/// One value on its way from flash.
+#[derive(Debug)]
+pub struct FlashLoad {
+    hash: KeyHash,
+    read: PendingRead,
+    pool: Arc<Pool>,
+    outcome: OnceCell<Result<SharedValue, FlashReadError>>,
+}
+
+/// Keeps the value of a key in memory, if it has one, until this is dropped.
+#[derive(Debug)]
+pub struct PinnedValue<'a> {
+    store: &'a Store,
+    hash: KeyHash,
+}
+
+impl Store {
+    /// The store's flash, if it has any.
+    #[inline]
+    #[must_use]
+    pub fn flash(&self) -> Option<StoreFlash<'_>> {
+        self.shared.flash.as_deref().map(|log| StoreFlash { store: self, log })
+    }
+}
+
+impl<'a> StoreFlash<'a> {
+    /// The log of values.
+    #[inline]
+    #[must_use]
+    pub fn log(self) -> &'a Flash {
+        self.log
+    }
+
+    /// Which values go to flash now.
+    #[must_use]
+    pub fn policy(self) -> FlashPolicy {
+        self.store.retention.load().flash_policy().unwrap_or_default()
+    }
+
+    /// Changes which values go to flash from now on.
+    pub fn set_policy(self, policy: FlashPolicy) {
+        self.store.change_retention(RetentionChange::FlashPolicy(policy));
+        self.store.crawler.locked().regroup_all();
+    }
+
+    /// If those who write values of up to `value_len` bytes should give the disk a moment, returns what to
+    /// wait for.
+    #[inline]
+    pub fn backlog(
+        self,
+        pace: WritePace,
+        value_len: impl FnOnce() -> usize,
+    ) -> Option<DiskBacklog> {
+        let backlog = self.log.backlog(pace)?;
+        self.store.retention.load().suits_flash(value_len()).then_some(backlog)
+    }
+
+    /// Begins to load the value of an item. Returns none if it is in memory, or too many are being loaded.
+    /// This never blocks, so it may be called while the item is locked.
+    #[must_use]
+    pub fn load(
+        self,
+        key: HashedKey<'_>,
+        item: &StoredItem<'_>,
+        worker: usize,
+    ) -> Option<FlashLoad> {
+        let extent = item.extent()?;
+        let pool = self.store.shared.pool_of(worker);
+        let seed = checksum_seed(key.key, item.record.version());
+        let read = self.log.read(extent, seed, || pool.take(extent.len))?;
+        Some(FlashLoad { hash: key.hash, read, pool: Arc::clone(pool), outcome: OnceCell::new() })
+    }
+
+    /// Prepares for a write that needs the present value of its key. If that is on flash, the `load` brings
+    /// it back, or has the item evicted if it has failed.
+    ///
+    /// # Errors
+    /// If the value is on flash, and this is not its finished load.
+    pub fn pin(
+        self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        load: Option<&FlashLoad>,
+    ) -> Result<PinnedValue<'a>, OnFlash> {
+        let Self { store, .. } = self;
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Client };
+        store.write(key.hash, now, |stripe| stripe.pin(&store.shared, request, load))?;
+        Ok(PinnedValue { store, hash: key.hash })
+    }
+
+    /// Counts a client's read of a loaded value. One that is read often comes back to memory.
+    pub fn count_read(self, load: &FlashLoad, now: Timestamp) {
+        self.store
+            .write(load.hash, now, |stripe| stripe.count_flash_read(&self.store.shared, load, now));
+    }
+
+    /// Evicts the item whose value could not be loaded, unless it has been written since.
+    pub fn evict(self, load: &FlashLoad) {
+        self.store.stripe(load.hash).evict_loaded(&self.store.shared, load);
+    }
+
+    /// Stores an item whose value an earlier process has left on flash, whatever value `item` has.
+    #[must_use]
+    pub fn restore(
+        self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        item: &ReplicatedItem<'_>,
+        extent: Extent,
+    ) -> MergeOutcome {
+        let Self { store, log } = self;
+        if !log.has(extent) || Store::item_bytes(key.key, extent.len) > store.item_bytes_max {
+            return MergeOutcome::NoRoom;
+        }
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Copy };
+        store.write(key.hash, now, |stripe| {
+            stripe.restore_stub(&store.shared, request, item, extent)
+        })
+    }
+
+    /// Lets a [tick](Flash::tick) pass, and evicts the items whose values have been overwritten.
+    pub fn tick(self) {
+        self.log.tick();
+        let step =
+            |stripe| lock(stripe).log_mut().drop_overwritten(&self.store.shared, DROPPED_PER_STEP);
+        let mut stripes: Vec<_> = self.store.stripes.iter().collect();
+        for _ in 0..DROP_STEPS_MAX {
+            stripes.retain(|&stripe| step(stripe));
+        }
+    }
+}
+
+impl FlashLoad {
+    /// The hash of the item's key.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self) -> KeyHash {
+        self.hash
+    }
+
+    /// The place of the value.
+    #[must_use]
+    pub fn extent(&self) -> Extent {
+        self.read.extent()
+    }
+
+    /// Whether the load has ended. If not, `waker` is woken when it does.
+    pub fn is_over(&self, waker: &Waker) -> bool {
+        if self.outcome.get().is_none()
+            && let Poll::Ready(read) = self.read.poll(waker)
+        {
+            self.outcome.get_or_init(|| read.map(|bytes| SharedValue::new(bytes, &self.pool)));
+        }
+        self.outcome.get().is_some()
+    }
+
+    /// Why the load has failed, if it is [over](Self::is_over) and has.
+    #[must_use]
+    pub fn error(&self) -> Option<FlashReadError> {
+        self.outcome()?.err()
+    }
+
+    /// Gives an item that is on flash its value, or says why that is lost. Returns none if this is not its
+    /// finished load.
+    pub fn fill(&self, item: &mut StoredItem<'_>) -> Option<Result<(), FlashReadError>> {
+        let outcome = (item.extent() == Some(self.extent())).then(|| self.outcome())??;
+        Some(outcome.map(|value| item.large_value = Some(value.clone())))
+    }
+
+    pub(crate) fn outcome(&self) -> Option<Result<&SharedValue, FlashReadError>> {
+        self.outcome.get().map(|outcome| outcome.as_ref().map_err(|&error| error))
+    }
+}
+
+impl Drop for PinnedValue<'_> {
+    fn drop(&mut self) {
+        self.store.stripe(self.hash).log_mut().unpin(self.hash);
+    }
+}
+
+/// Ties the bytes on flash to one write of one key. The key's hash would not do, because a node without a
+/// cluster changes its seed with each start.
+pub(crate) fn checksum_seed(key: Key<'_>, version: Version) -> u64 {
+    xxh3_64_with_seed(key.bytes(), version.0)
+}

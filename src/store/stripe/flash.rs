@@ -1,0 +1,220 @@
+//! Stores items whose values are on flash from the start, and brings values back from there.
+
+use super::{StoreRequest, Stripe, WriteOrigin};
+use crate::flash::{FlashLoad, OnFlash, checksum_seed};
+use crate::log::LiveRecord;
+use crate::log::arena::Place;
+use crate::log::queue_id::QueueKind;
+use crate::log::record::{INLINE_VALUE_BYTES_MAX, KeyRoom, NewRecord, Payload, Record};
+use crate::replica::merge::MergeOutcome;
+use crate::shared::StoreShared;
+use crate::values::large::SharedValue;
+use bytes::Bytes;
+use ringcached_flash::Extent;
+use ringcached_protocol::item::{HashedKey, ReplicatedBody, ReplicatedItem, Timestamp, Version};
+
+impl Stripe {
+    /// Writes a transferred value straight to flash if memory is nearly full. Returns none if it belongs in memory.
+    #[inline(never)]
+    pub(super) fn send_to_flash(
+        &mut self,
+        shared: &StoreShared,
+        key: HashedKey<'_>,
+        version: Version,
+        body: &ReplicatedBody<'_>,
+    ) -> Option<Extent> {
+        let retention = self.log.retention();
+        if !retention.suits_flash(body.value.len())
+            || !shared.memory.is_nearly_full()
+            || self.log.is_pinned(key.hash)
+        {
+            return None;
+        }
+        let group = self.log.group_for_stub(
+            shared,
+            retention.namespace_of(key.key, body.flags),
+            key.hash,
+        )?;
+        if retention.protects(group, &shared.usage) {
+            return None;
+        }
+        let value = Bytes::copy_from_slice(body.value);
+        self.log.append_to_flash(shared, group, value, checksum_seed(key.key, version))
+    }
+
+    /// See [`StoreFlash::restore`](crate::StoreFlash::restore).
+    pub(crate) fn restore_stub(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        extent: Extent,
+    ) -> MergeOutcome {
+        let version = copied.version;
+        let is_current = !shared.is_version_flushed(request.key.key, version)
+            && shared.version_of(request.key).0 < version;
+        let (Some(body), true) = (&copied.body, is_current) else { return MergeOutcome::Outdated };
+        shared.observe_version(version, request.now);
+        self.clock.observe(version);
+        self.store_stub(shared, request, copied, body, extent)
+    }
+
+    /// Stores a copied item whose value is at this extent, in place of the local one.
+    #[inline(never)]
+    pub(super) fn store_stub(
+        &mut self,
+        shared: &StoreShared,
+        StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
+        &ReplicatedItem { version, expiry, .. }: &ReplicatedItem<'_>,
+        body: &ReplicatedBody<'_>,
+        extent: Extent,
+    ) -> MergeOutcome {
+        let stub = NewRecord {
+            key,
+            version,
+            expiry,
+            flags: body.flags,
+            cas: (body.cas != version.0).then_some(body.cas),
+            age_ms: body.age_ms,
+            recache: body.recache,
+            payload: Payload::Flash(extent),
+            tombstone: false,
+            second: shared.second(now),
+            uses: 0,
+            fetched: false,
+        };
+        let retention = self.log.retention();
+        let group = retention.group_of(
+            retention.namespace_of(key, body.flags),
+            shared.digests.slot(hash),
+            0,
+        );
+        let queue = group.queue(QueueKind::Stubs);
+        let Some(segment) =
+            self.reclaimer.segment_with_room(&mut self.log, shared, queue, stub.words(), now)
+        else {
+            return MergeOutcome::NoRoom;
+        };
+        self.log.counts_mut().total += 1;
+        self.log.insert_item(shared, hash, None, segment, &stub);
+        MergeOutcome::Stored
+    }
+
+    /// See [`StoreFlash::pin`](crate::StoreFlash::pin).
+    pub(crate) fn pin(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        load: Option<&FlashLoad>,
+    ) -> Result<(), OnFlash> {
+        let hash = request.key.hash;
+        match self.find(shared, request).map(|present| present.queue.kind) {
+            Some(QueueKind::Stubs) => {
+                let load = load.filter(|load| stub_of(shared, load).is_some()).ok_or(OnFlash)?;
+                let value = load.outcome().ok_or(OnFlash)?;
+                if value
+                    .ok()
+                    .and_then(|value| self.promote(shared, load, value, request.now))
+                    .is_none()
+                {
+                    self.evict_stub(shared, stub_of(shared, load));
+                }
+            }
+            Some(_) => {}
+            // A hidden stub could come into sight before the write, which is going to replace it anyway.
+            None => self.evict_stub(shared, shared.index.place(hash)),
+        }
+        self.log.pin(hash);
+        Ok(())
+    }
+
+    /// See [`StoreFlash::count_read`](crate::StoreFlash::count_read).
+    pub(crate) fn count_flash_read(
+        &mut self,
+        shared: &StoreShared,
+        load: &FlashLoad,
+        now: Timestamp,
+    ) {
+        let (Some(Ok(value)), Some(policy)) = (load.outcome(), self.log.retention().flash_policy())
+        else {
+            return;
+        };
+        // Another value has to go to flash for each one that comes back.
+        let is_busy = !shared.flash.iter().all(|flash| flash.has_time_to_spare());
+        if is_busy
+            || !self.log.is_reread(shared, load.hash(), load.extent().len)
+            || policy.recache_rate == 0
+        {
+            return;
+        }
+        self.log.counts_mut().rereads += 1;
+        if self.log.counts_mut().rereads.is_multiple_of(policy.recache_rate.into()) {
+            self.promote(shared, load, value, now);
+        }
+    }
+
+    /// Replaces a stub by a record with its value. Returns none if the stub is gone, or there is no room.
+    fn promote(
+        &mut self,
+        shared: &StoreShared,
+        load: &FlashLoad,
+        value: &SharedValue,
+        now: Timestamp,
+    ) -> Option<Place> {
+        let bytes = value.as_ref();
+        let is_large = bytes.len() > INLINE_VALUE_BYTES_MAX;
+        let payload = if is_large {
+            Payload::Large { number: 0, len: bytes.len() }
+        } else {
+            Payload::Inline(bytes)
+        };
+        let place = stub_of(shared, load)?;
+        let segment = shared.arena.segment(place.segment)?;
+        let record = Record::at(&segment, place.word);
+        let mut room = KeyRoom::new();
+        let mut new = NewRecord { uses: 0, ..record.with_payload(record.key(&mut room), payload) };
+        let group = segment.queue().group;
+        drop(segment);
+        let key = HashedKey { key: new.key, hash: load.hash() };
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Client };
+        let max = self.log.retention().quota(group).max;
+        if max.is_some_and(|max| shared.usage.of(group) + new.charge() > max)
+            && !self.admit(shared, request, None, group, new.charge())
+        {
+            return None;
+        }
+        if let Payload::Large { number, .. } = &mut new.payload {
+            *number = self.keep_large_value(shared, bytes, Some(value), now)?;
+        }
+        let written = self.rewrite(shared, request, QueueKind::Main, &new);
+        if written.is_some() {
+            self.log.counts_mut().promoted += 1;
+        } else if let Payload::Large { number, .. } = new.payload {
+            self.log.free_large_value(shared, number);
+        }
+        written
+    }
+
+    /// Evicts the item of a load, unless it has been written or brought back since.
+    pub(crate) fn evict_loaded(&mut self, shared: &StoreShared, load: &FlashLoad) {
+        self.evict_stub(shared, stub_of(shared, load));
+    }
+
+    /// Evicts the record at a place, if that is a stub.
+    fn evict_stub(&mut self, shared: &StoreShared, place: Option<Place>) {
+        if let Some(place) = place
+            && let Some(segment) = shared.arena.segment(place.segment)
+            && let Some(live) = LiveRecord::at(shared, place.segment, &segment, place.word)
+            && live.record.is_stub()
+        {
+            self.log.evict(shared, live, segment.queue());
+        }
+    }
+}
+
+/// The place of the stub that a load was begun for. No two values ever have the same extent.
+fn stub_of(shared: &StoreShared, load: &FlashLoad) -> Option<Place> {
+    let place = shared.index.place(load.hash())?;
+    let segment = shared.arena.segment(place.segment)?;
+    (Record::at(&segment, place.word).extent() == Some(load.extent())).then_some(place)
+}

@@ -1,0 +1,183 @@
+//! Nodes whose values are on flash, and whose disks misbehave.
+
+use crate::harness::client::{BatchResult, Client};
+use crate::harness::disk::{DiskQuality, NodeDisk};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
+use crate::harness::world::World;
+use crate::scenarios::replica_reads::owners;
+use ringcached_store::FlashPolicy;
+use std::io::ErrorKind;
+
+const PLAN: Plan = Plan { nodes: 5, disks: Some(DiskQuality::Sound), ..Plan::DEFAULT };
+const KEYS: usize = 100;
+
+fn value(key: &str) -> String {
+    format!("{key:.<5000}")
+}
+
+fn set(world: &mut World, key: &str) {
+    assert_eq!(
+        ask(world, &mut Client::new(0), &format!("ms {key} 5000\r\n{}\r\n", value(key))),
+        "HD\r\n"
+    );
+}
+
+fn get(world: &mut World, node: usize, key: &str) -> String {
+    ask(world, &mut Client::new(node), &format!("mg {key} v\r\n"))
+}
+
+fn hit(key: &str) -> String {
+    format!("VA 5000\r\n{}\r\n", value(key))
+}
+
+fn keys() -> impl Iterator<Item = String> {
+    (0..KEYS).map(|number| format!("key-{number}"))
+}
+
+fn disk(world: &mut World, node: usize) -> &mut NodeDisk {
+    world.nodes[node].up.as_mut().unwrap().disk.as_mut().unwrap()
+}
+
+/// All keys are on the disks of their owners, and no other value goes there or comes back by itself.
+fn on_flash(plan: &Plan) -> World {
+    let mut world = World::new(1, plan);
+    world.has_delay_spikes = false;
+    wait_until_settled(&mut world, 1, "at the start");
+    for prefix in ["key", "later"] {
+        (0..KEYS).for_each(|number| set(&mut world, &format!("{prefix}-{number}")));
+        wait_until(&mut world, "all values are on flash", |world| {
+            let mut stats =
+                world.nodes.iter().flat_map(|node| &node.up).map(|up| up.parts.store.stats());
+            stats.all(|stats| stats.items == stats.flash.items)
+        });
+    }
+    advance(&mut world, 200);
+    for up in world.nodes.iter().flat_map(|node| &node.up) {
+        up.parts
+            .store
+            .flash()
+            .unwrap()
+            .set_policy(FlashPolicy { recache_rate: 0, ..FlashPolicy::default() });
+    }
+    world
+}
+
+#[test]
+fn commands_work_on_values_on_flash_through_any_node() {
+    let mut world = on_flash(&PLAN);
+    let mut keys = keys();
+    for node in 0..5 {
+        for (requests, replies) in [
+            ("get KEY KEY\r\n", "VALUE KEY 0 5000\r\nOLD\r\nVALUE KEY 0 5000\r\nOLD\r\nEND\r\n"),
+            ("mg KEY h v\r\nmg KEY h\r\n", "VA 5000 h0\r\nOLD\r\nHD h1\r\n"),
+            (
+                "ms KEY 1 MA\r\n+\r\nms KEY 1 MP\r\n-\r\nmg KEY v\r\n",
+                "HD\r\nHD\r\nVA 5002\r\n-OLD+\r\n",
+            ),
+            ("mg KEY v\r\nms KEY 1\r\nx\r\nmg KEY v\r\n", "VA 5000\r\nOLD\r\nHD\r\nVA 1\r\nx\r\n"),
+            ("touch KEY 100\r\nmg KEY v\r\n", "TOUCHED\r\nVA 5000\r\nOLD\r\n"),
+            ("gat 100 KEY\r\n", "VALUE KEY 0 5000\r\nOLD\r\nEND\r\n"),
+            ("md KEY I\r\nmg KEY v\r\n", "HD\r\nVA 5000 X W\r\nOLD\r\n"),
+            (
+                "ms KEY 1 ME\r\nx\r\nms KEY 1 C1\r\nx\r\nmd KEY\r\nmg KEY v\r\n",
+                "NS\r\nEX\r\nHD\r\nEN\r\n",
+            ),
+            ("incr KEY 1\r\n", "CLIENT_ERROR cannot increment or decrement non-numeric value\r\n"),
+        ] {
+            let key = keys.next().unwrap();
+            let answer = ask(&mut world, &mut Client::new(node), &requests.replace("KEY", &key));
+            assert_eq!(
+                answer.replace(&value(&key), "OLD"),
+                replies.replace("KEY", &key),
+                "{requests}"
+            );
+        }
+    }
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
+
+#[test]
+fn another_owner_answers_while_a_disk_hangs_or_fails() {
+    let faults: [fn(&mut NodeDisk); 2] =
+        [|disk| disk.busy_until_ms = u64::MAX, |disk| disk.bytes.fail(Some(ErrorKind::Other))];
+    for fault in faults {
+        let mut world = on_flash(&PLAN);
+        fault(disk(&mut world, 0));
+        let began_ms = world.now_ms();
+        for node in 0..5 {
+            keys().for_each(|key| assert!(get(&mut world, node, &key) == hit(&key), "{key}"));
+        }
+        assert!(world.now_ms() - began_ms < 8000, "only the first read waits for the disk");
+    }
+}
+
+#[test]
+fn a_corrupt_value_is_read_from_another_owner_or_misses() {
+    let mut world = on_flash(&PLAN);
+    let keys: Vec<String> = keys().collect();
+    disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
+    for (number, key) in keys[..50].iter().enumerate() {
+        assert!(get(&mut world, number % 5, key) == hit(key), "{key}");
+    }
+    (1..5).for_each(|node| disk(&mut world, node).bytes.flip_bits(|| Some(9000)));
+    for (number, key) in keys[50..].iter().enumerate() {
+        let add = format!("mg {key} v\r\nms {key} 1 ME\r\nx\r\n");
+        assert_eq!(ask(&mut world, &mut Client::new(number % 5), &add), "EN\r\nHD\r\n");
+    }
+}
+
+#[test]
+fn only_the_requests_that_need_a_hung_disk_wait_for_it() {
+    let mut world = on_flash(&PLAN);
+    let has_primary_zero = |world: &World, key: &str| owners(world, key)[0] == 0;
+    let cold = keys().find(|key| has_primary_zero(&world, key)).unwrap();
+    let hot = (0..KEYS)
+        .map(|number| format!("hot-{number}"))
+        .find(|key| has_primary_zero(&world, key))
+        .unwrap();
+    (0..5).for_each(|node| disk(&mut world, node).busy_until_ms = u64::MAX);
+    let mut waiting: Vec<Client> = (0..5).map(Client::new).collect();
+    for client in &mut waiting {
+        assert_eq!(client.begin(&mut world, &format!("mg {cold} v\r\n")), None);
+    }
+    let began_ms = world.now_ms();
+    for node in 0..5 {
+        set(&mut world, &hot);
+        assert!(get(&mut world, node, &hot) == hit(&hot));
+    }
+    assert!(world.now_ms() - began_ms < 100);
+    assert!(waiting.iter_mut().all(|client| client.poll(&world).is_none()));
+    while !waiting.is_empty() {
+        world.step();
+        waiting.retain_mut(|client| {
+            let result = client.poll(&world);
+            result
+                .inspect(|result| assert_eq!(*result, BatchResult::Answer("EN\r\n".into())))
+                .is_none()
+        });
+    }
+    assert!(world.now_ms() - began_ms < 3000);
+}
+
+#[test]
+fn the_other_owners_make_up_for_a_drained_node_whose_disk_fails() {
+    let mut world = on_flash(&PLAN);
+    disk(&mut world, 1).bytes.fail(Some(ErrorKind::Other));
+    world.drain(1);
+    advance(&mut world, 15_000);
+    wait_until_settled(&mut world, 1, "after the drain");
+    keys().for_each(|key| assert!(get(&mut world, 0, &key) == hit(&key), "{key}"));
+}
+
+#[test]
+fn a_join_a_drain_and_a_crash_lose_nothing_that_is_on_flash() {
+    let mut world = on_flash(&PLAN);
+    let changes: [fn(&mut World); 3] =
+        [World::add_node, |world| world.drain(1), |world| world.kill(2)];
+    for change in changes {
+        change(&mut world);
+        advance(&mut world, 5000);
+        wait_until_settled(&mut world, 1, "after a change");
+        keys().for_each(|key| assert!(get(&mut world, 0, &key) == hit(&key), "{key}"));
+    }
+}
