@@ -9,6 +9,7 @@
     tests/soak/soak.py --minutes 60 --namespaces  # namespaces of every kind, and one changes before each fault
     tests/soak/soak.py --minutes 60 --locks 4   # programs also compete for a lock
     tests/soak/soak.py --minutes 60 --proxies 2  # the clients are behind `ringcached proxy`
+    tests/soak/soak.py --minutes 60 --flash     # most values are on disks that crawl, hang, fail and flip bits
 
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
 never return an old value or a wrong count. Items that nobody changes, in a namespace with reserved memory, have to
@@ -60,6 +61,7 @@ from pathlib import Path
 
 from clients import Clients, first_word
 from config import Config
+from disks import FaultyDisks
 from harness import Failed, network, note, script, table, wait_until
 from history import History
 from nemesis import FAULTS, LOSSY, SILENT, Nemesis
@@ -72,6 +74,8 @@ WARM_UP_REQUESTS = 1000
 LOCK_RETRY_S = 0.2
 # The figures of `stats` which show that items were evicted, and that others expired.
 FORGETTING_STATS = ("evictions", "expired_unfetched")
+# Those which show that values were read from flash, and that disks have failed.
+FLASH_STATS = ("get_extstore", "miss_from_extstore", "badcrc_from_extstore")
 # The reads that a primary did not answer for a client of its own.
 READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
 HOT_READS_FORWARDED_MAX = 0.5
@@ -97,7 +101,8 @@ class NodeStats:
         yield from (
             [name.replace("_", " "), f"{self._read_share(name):.0%}"] for name in READ_STATS
         )
-        yield from ([name.replace("_", " "), f"{self._total(name):,}"] for name in FORGETTING_STATS)
+        for name in (*FORGETTING_STATS, *filter(self._total, FLASH_STATS)):
+            yield [name.replace("_", " "), f"{self._total(name):,}"]
         yield [
             "peak RSS of a node, in the first and last ten faults",
             f"{max(self._rss_mib[:10])} and {max(self._rss_mib[-10:])} MiB",
@@ -105,14 +110,14 @@ class NodeStats:
 
     def require_conditions(self, options):
         """Fails if the run did not bring about the conditions that it was meant to test."""
-        for name in FORGETTING_STATS:
+        for name in (*FORGETTING_STATS, *(FLASH_STATS if options.flash else ())):
             if not options.ample_memory and not self._total(name):
                 raise Failed(f"the run proves nothing, because `{name}` is 0")
         if options.hot_keys and self._read_share("reads_forwarded") > HOT_READS_FORWARDED_MAX:
             raise Failed("the run proves nothing, because most reads were forwarded")
 
     def _total(self, name):
-        return sum(int(stats[name]) for stats in self._by_process.values())
+        return sum(int(stats.get(name, 0)) for stats in self._by_process.values())
 
     def _read_share(self, name):
         return self._total(name) / max(self._total("cmd_get"), 1)
@@ -231,7 +236,7 @@ def print_most_common(errors):
         note(f"{count} of {error}")
 
 
-def create_cluster(options, config, folder):
+def create_cluster(options, config, disks, folder):
     flags = [f"--config={config.path}", f"--profile={options.profile}"]
     if options.locks:
         flags.append(f"--min-nodes-for-writes={options.nodes // 2 + 1}")
@@ -242,6 +247,7 @@ def create_cluster(options, config, folder):
         seed=options.seed,
         memory_mib=memory_mib,
         has_warm_files=True,
+        disks=disks,
         folder=folder,
     )
 
@@ -282,6 +288,7 @@ def arguments():
         action="store_true",
         help="spread the keys over namespaces whose policies keep changing",
     )
+    parser.add_argument("--flash", action="store_true", help="flash files on faulty disks")
     parser.add_argument(
         "--keep", action="store_true", help="keep the history and the logs even if the run passes"
     )
@@ -290,6 +297,8 @@ def arguments():
         parser.error(
             "namespaces evict and do without copies, so --ample-memory would find lost writes"
         )
+    if options.flash and options.ample_memory:
+        parser.error("faulty disks lose items, so --ample-memory would find lost writes")
     if not options.proxies:
         options.only = [name for name in options.only if name != "upgrade"]
         if not options.only:
@@ -309,7 +318,10 @@ def main():
     log = folder / "history"
     note(f"seed {options.seed}; the history and the logs are in {folder}")
     config = Config(folder / "nodes.toml", options.copies, options.namespaces)
-    with create_cluster(options, config, folder) as cluster:
+    with (
+        FaultyDisks(folder, options.seed) if options.flash else contextlib.nullcontext() as disks,
+        create_cluster(options, config, disks, folder) as cluster,
+    ):
         cluster.start(options.nodes)
         for _ in range(options.proxies):
             cluster.add_proxy()

@@ -29,6 +29,7 @@ class Testbed(Cluster):
         seed=1,
         memory_mib=AMPLE_MEMORY_MIB,
         has_warm_files=False,
+        disks=None,
         folder=None,
     ):
         require_installed("iptables")
@@ -44,6 +45,7 @@ class Testbed(Cluster):
         self._numbers = itertools.count()
         self._memory_mib = itertools.cycle(memory_mib)
         self._has_warm_files = has_warm_files
+        self._disks = disks
 
     def __exit__(self, *error):
         super().__exit__(*error)
@@ -70,6 +72,10 @@ class Testbed(Cluster):
         flags = ["-m", next(self._memory_mib)]
         if self._has_warm_files:
             flags.append(f"--warm-file={self.warm_file(name)}")
+        if self._disks:
+            flash_flags, disk_env = self._disks.add(name)
+            flags += flash_flags
+            env |= disk_env | {"LD_PRELOAD": f"{self._faketime} {self._disks.library}"}
         return super().spawn(*flags, name=name, host=Host(f"127.0.1.{number + 1}"), env=env)
 
     def add_proxy(self):
@@ -89,6 +95,8 @@ class Testbed(Cluster):
         )
         node.wait_for_exit(STOP_TIMEOUT_S)
         self.remove(node)
+        if self._disks:
+            self._disks.remove(node.name)
         return self.add()
 
     def drop_packets(self, sources, targets):

@@ -1,0 +1,53 @@
+"""Flash files whose disks misbehave now and then, whatever else is going on."""
+
+import random
+import threading
+from pathlib import Path
+
+from harness.process import output
+from harness.script import require_installed
+
+FLASH_MIB = 32
+# Nearly all values go to flash within a second or two, so that the checked ones are read from there.
+POLICY = "ext_item_size=1,ext_item_age=1"
+# The letters of faulty_disk.c. A disk works in half of its spells.
+SPELLS = "shef...."
+SPELL_S_MAX = 4
+
+
+class FaultyDisks:
+    """Changes what one of the disks does every moment, for as long as it is entered."""
+
+    def __init__(self, folder, seed):
+        require_installed("cc")
+        self.library = folder / "faulty_disk.so"
+        source = Path(__file__).with_name("faulty_disk.c")
+        output(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", self.library, source])
+        self._folder = folder
+        self._random = random.Random(seed)
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self):
+        self._thread.start()
+        return self
+
+    def __exit__(self, *error):
+        self._stopping.set()
+        self._thread.join()
+
+    def add(self, name):
+        """Returns the flags and the environment for a new node."""
+        state = self._folder / f"{name}.disk"
+        state.write_text(".")
+        flags = [f"--flash={self._folder / name}.flash:{FLASH_MIB}m", f"--extended={POLICY}"]
+        return flags, {"FAULTY_DISK": str(state)}
+
+    def remove(self, name):
+        for suffix in "disk", "flash":
+            (self._folder / f"{name}.{suffix}").unlink()
+
+    def _run(self):
+        while not self._stopping.wait(self._random.uniform(0, SPELL_S_MAX / 4)):
+            if states := sorted(self._folder.glob("*.disk")):
+                self._random.choice(states).write_text(self._random.choice(SPELLS))
