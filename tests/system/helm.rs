@@ -174,6 +174,23 @@ fn each_release_has_its_own_cluster_name() {
 }
 
 #[test]
+fn flash_gets_most_of_a_volume_that_it_shares_with_the_warm_file() {
+    require("helm");
+    let values = "existingSecret=shared,flash.enabled=true,flash.storageClass=ssd";
+    let made = output("helm", &["template", "ringcached", "bin/deploy/helm", "--set", values]);
+    for expected in [
+        r#"flash = "/var/lib/ringcached/flash:91136m""#,
+        r#"warm-file = "/var/lib/ringcached/memory""#,
+        "mountPath: /var/lib/ringcached",
+        "storageClassName: ssd",
+        "storage: 100Gi",
+        "memory: 1796Mi",
+    ] {
+        assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
+    }
+}
+
+#[test]
 fn the_chart_writes_every_table_and_gives_the_warm_file_a_volume() {
     require("helm");
     let folder = Folder::new();

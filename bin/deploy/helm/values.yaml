@@ -47,6 +47,13 @@ warmFile:
   size: 2Gi
   storageClass: ""
 
+# A volume on an SSD for each pod, which takes the values that memory has no room for (docs/flash.md). It also has
+# the warm file, so `warmFile` is not needed then. These values can't change after the installation either.
+flash:
+  enabled: false
+  size: 100Gi
+  storageClass: ""
+
 # A ServiceMonitor for the Prometheus Operator. Add the labels that your Prometheus selects on.
 serviceMonitor:
   enabled: false

@@ -6,8 +6,11 @@
 {{- $_ := set $options "join" (printf "dns://%s-peers:7946" .Release.Name) }}
 {{- /* Keeps out pods of other releases, which may inherit our old IP addresses and share our secret. */}}
 {{- $_ := set $options "cluster" (include "cluster" .) }}
-{{- if .Values.warmFile.enabled }}
+{{- if include "volume" . }}
 {{- $_ := set $options "warm-file" "/var/lib/ringcached/memory" }}
+{{- end }}
+{{- if .Values.flash.enabled }}
+{{- $_ := set $options "flash" (printf "/var/lib/ringcached/flash:%sm" (include "flash-mebibytes" .)) }}
 {{- end }}
 {{- include "settings" (mergeOverwrite $options .Values.options) | trim }}
 {{- with .Values.remotes }}

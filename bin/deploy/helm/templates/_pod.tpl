@@ -4,7 +4,7 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  {{- if .Values.warmFile.enabled }}
+  {{- if include "volume" . }}
   # Lets the image's user write to the volume.
   fsGroup: 65532
   {{- end }}
@@ -12,7 +12,9 @@ securityContext:
     type: RuntimeDefault
 # Long enough to hand over all data at 5 MiB/s and then sit out `drain-timeout`, plus 20 s for the preStop
 # hook and for requests in flight. A node exits as soon as it is done, usually within seconds.
-terminationGracePeriodSeconds: {{ include "drain-seconds" . | add 20 (div .Values.memory 5) }}
+{{- $flash := 0 }}
+{{- if .Values.flash.enabled }}{{ $flash = include "flash-mebibytes" . }}{{ end }}
+terminationGracePeriodSeconds: {{ include "drain-seconds" . | add 20 (div (add .Values.memory $flash) 5) }}
 topologySpreadConstraints:
   {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
   - topologyKey: {{ . }}
@@ -22,6 +24,23 @@ topologySpreadConstraints:
       matchLabels:
         {{- include "labels" $ | nindent 8 }}
   {{- end }}
+{{- end }}
+
+{{- /* The values of the pods' volume, if they have one. */}}
+{{- define "volume" -}}
+{{- if .Values.flash.enabled }}{{ toYaml .Values.flash }}
+{{- else if .Values.warmFile.enabled }}{{ toYaml .Values.warmFile }}
+{{- end }}
+{{- end }}
+
+{{- /* The size of the flash file. It leaves a tenth of the volume to the file system, and room for the warm file. */}}
+{{- define "flash-mebibytes" -}}
+{{- $volume := trimSuffix "Gi" .Values.flash.size | mul 1024 }}
+{{- $file := sub (div (mul 9 $volume) 10) .Values.memory }}
+{{- if lt $file (int64 .Values.memory) }}
+{{- fail "flash.size is too small for this much memory" }}
+{{- end }}
+{{- $file }}
 {{- end }}
 
 {{- /* The `drain-timeout` option in seconds. The program accepts `600`, `90s`, `1.5 h` and so on. */}}
@@ -46,5 +65,6 @@ topologySpreadConstraints:
 {{- $links := sub (max .Values.replicas .Values.maxReplicas) 1 }}
 {{- $threads := mul (.Values.options.threads | default 4) (add 8 (mul 3 $links)) }}
 {{- $connections := div (.Values.options.connections | default 1024) 32 }}
-{{- add (div (mul 5 .Values.memory) 4) 96 $threads $connections }}Mi
+{{- $flash := ternary (div .Values.memory 4 | max 16 | min 256 | add 40) 0 .Values.flash.enabled }}
+{{- add (div (mul 5 .Values.memory) 4) 96 $threads $connections $flash }}Mi
 {{- end }}

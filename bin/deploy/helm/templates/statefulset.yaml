@@ -93,8 +93,8 @@ spec:
             - name: config
               mountPath: /etc/ringcached
               readOnly: true
-            {{- if .Values.warmFile.enabled }}
-            - name: warm-file
+            {{- if include "volume" . }}
+            - name: data
               mountPath: /var/lib/ringcached
             {{- end }}
         {{- with .Values.pod.containers }}
@@ -111,8 +111,8 @@ spec:
         {{- with .Values.pod.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- if .Values.warmFile.enabled }}
-  {{- if lt (trimSuffix "Gi" .Values.warmFile.size | mul 1024) (int64 .Values.memory) }}
+  {{- with include "volume" . | fromYaml }}
+  {{- if lt (trimSuffix "Gi" .size | mul 1024) (int64 $.Values.memory) }}
   {{- fail "warmFile.size is too small for this much memory" }}
   {{- end }}
   # A later release with the same name must not start with old items.
@@ -120,13 +120,13 @@ spec:
     whenDeleted: Delete
   volumeClaimTemplates:
     - metadata:
-        name: warm-file
+        name: data
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.warmFile.storageClass }}
+        {{- with .storageClass }}
         storageClassName: {{ . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ .Values.warmFile.size }}
+            storage: {{ .size }}
   {{- end }}
