@@ -97,11 +97,11 @@ class Memcached(Server):
     version_min = (1, 6, 45)
 
     @classmethod
-    def start(cls, testbed):
+    def start(cls, testbed, *extra):
         host = testbed.new_host()
         # It insists on `-u` from root, and ignores it from anybody else.
         flags = ["-u", "root", "-l", host.ip, "-p", host.client_port, *testbed.limit_flags()]
-        return cls(testbed.start(host, cls.program, *flags), host.address)
+        return cls(testbed.start(host, cls.program, *flags, *extra), host.address)
 
 
 class Redis(Server):
