@@ -281,12 +281,18 @@ impl<'a> Player<'a> {
     }
 
     fn watch_stop(&mut self, node: usize, outage: Outage, elapsed_ms: u64) {
-        // A node can hand nothing over to those that it doesn't reach.
-        let is_hindered =
-            self.is_split || self.outages.values().any(|&(other, _)| other == Outage::Stall);
         if elapsed_ms >= STOP_TIMEOUT_MS {
             self.kill(node);
-        } else if is_hindered && outage != Outage::WarmRestart && elapsed_ms.is_multiple_of(100) {
+        } else if elapsed_ms.is_multiple_of(100) {
+            self.excuse_hindered_stop(node, outage);
+        }
+    }
+
+    /// A node can hand nothing over to those that it doesn't reach.
+    fn excuse_hindered_stop(&mut self, node: usize, outage: Outage) {
+        let is_hindered =
+            self.is_split || self.outages.values().any(|&(other, _)| other == Outage::Stall);
+        if is_hindered && outage != Outage::WarmRestart {
             self.ledger.excuse_failure(node, &self.world);
         }
     }
@@ -356,7 +362,13 @@ impl<'a> Player<'a> {
                 let side = self.is_split.then(|| side_of(world, node));
                 self.ledger.end_rival(number, result, side, world);
             }
-            Purpose::OneShot => self.one_shots.end(number, result),
+            Purpose::OneShot => return self.one_shots.end(number, result),
+        }
+        // A change withdraws the key's excuse, and the node may be gone before it is watched again.
+        for (node, (outage, _)) in self.outages.clone() {
+            if self.world.is_up(node) && self.world.nodes[node].leaving.is_some() {
+                self.excuse_hindered_stop(node, outage);
+            }
         }
     }
 
