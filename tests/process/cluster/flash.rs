@@ -1,10 +1,10 @@
 //! Nodes with flash files.
 
-use crate::support::cluster::{Cluster, on_ring, wait_until_all_serve};
+use crate::support::cluster::{Cluster, wait_until_all_serve};
 use crate::support::folder::Folder;
 use crate::support::node::Node;
 use crate::support::program::{assert_prints, program};
-use crate::support::wait::wait_until;
+use crate::support::wait::{holds_in_time, wait_until};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
@@ -104,9 +104,11 @@ fn ten_times_the_memory_survives_a_kill_a_join_a_drain_and_a_rolling_restart() {
     let mut cluster = builder.profile("local").start();
     let is_whole = |cluster: &Cluster| {
         wait_until_all_serve(cluster);
-        wait_until("the cluster is healthy", || {
-            on_ring(&cluster[0]) == cluster.len() && status(&cluster[0]).starts_with("HEALTHY")
+        let is_healthy = holds_in_time(|| {
+            let status = status(&cluster[0]);
+            status.starts_with("HEALTHY") && status.matches(" serving ").count() == cluster.len()
         });
+        assert!(is_healthy, "{}", status(&cluster[0]));
     };
     // Each step overwrites some keys of its own.
     let change = |cluster: &Cluster, step: usize| {
