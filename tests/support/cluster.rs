@@ -223,6 +223,15 @@ pub(crate) fn wait_until_all_serve(nodes: &[impl Borrow<Node>]) {
     }
 }
 
+/// Waits until all nodes serve, and none has anything left to send to another.
+pub(crate) fn wait_until_caught_up(nodes: &[Node]) {
+    wait_until_all_serve(nodes);
+    wait_until("no slot is stale", || {
+        let lines = nodes.iter().flat_map(|node| node.connect().lines("stats cluster\r\n"));
+        lines.filter(|line| line.contains("stale_slots ")).all(|line| line.ends_with(" 0"))
+    });
+}
+
 /// How many nodes own slots.
 pub(crate) fn on_ring(node: &Node) -> usize {
     let lines = node.connect().lines("stats cluster\r\n");

@@ -1,7 +1,7 @@
 //! The near cache of the client: what it saves, and how old its answers may be.
 
 use crate::support::client::run;
-use crate::support::cluster::{Cluster, wait_until_all_serve};
+use crate::support::cluster::{Cluster, wait_until_all_serve, wait_until_caught_up};
 use crate::support::node::Node;
 use crate::support::wait::PATIENCE;
 use ringcached_client::{Client, ClientError};
@@ -159,7 +159,7 @@ fn staleness_is_bounded_even_if_nodes_fail() {
         cluster[1].signal("CONT");
         // With two copies, the next fault has to wait for the end of this one.
         let catch_up = move || {
-            wait_until_all_serve(&cluster);
+            wait_until_caught_up(&cluster);
             cluster
         };
         let mut cluster = spawn_blocking(catch_up).await.unwrap();

@@ -1,6 +1,6 @@
 //! A node that returns with its items keeps those that are current, and brings back no old ones.
 
-use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
+use crate::support::cluster::{Cluster, listed, wait_until_caught_up};
 use crate::support::node::Node;
 use crate::support::program::program;
 use crate::support::wait::wait_until;
@@ -36,14 +36,6 @@ fn count_own_items(node: &Node, prefix: &str) -> usize {
 
 fn sum(nodes: &[Node], command: &str, what: &str) -> usize {
     nodes.iter().map(|node| node.count(command, what)).sum()
-}
-
-fn wait_until_caught_up(nodes: &[Node]) {
-    wait_until_all_serve(nodes);
-    wait_until("no slot is stale", || {
-        let lines = nodes.iter().flat_map(|node| node.connect().lines("stats cluster\r\n"));
-        lines.filter(|line| line.contains("stale_slots ")).all(|line| line.ends_with(" 0"))
-    });
 }
 
 #[test]
