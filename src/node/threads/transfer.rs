@@ -20,7 +20,7 @@ use tracing::error;
 
 /// When all threads are busy, Linux gives this one a tenth of the time of a normal one. With
 /// less, transfers take longer, and the thread is more often preempted while it holds a lock of the
-/// store. With more, requests queue up behind it. Decision 15 has the figures.
+/// store. With more, requests queue up behind it.
 const TRANSFER_NICE: i32 = 10;
 
 /// Starts the thread, which ends when its lane does.

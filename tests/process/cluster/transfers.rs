@@ -23,7 +23,7 @@ fn transfers_use_their_own_link() {
     read_all(&cluster[2]);
 }
 
-/// Otherwise requests queue up behind transfers on a busy machine: see decision 15.
+/// Otherwise requests queue up behind transfers on a busy machine.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs thread priorities")]
 fn transfers_run_at_a_lower_priority_than_workers_on_linux() {
