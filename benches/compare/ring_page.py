@@ -24,6 +24,7 @@ PART = re.compile(
     r"|\((?P<picture>pictures/ring-benchmark(?:-(?P<chart>[\w-]+))?\.svg)\)",
     re.MULTILINE,
 )
+TABLE = re.compile(r"^(?:With .*:\n\n)?(?P<rows>NODES  .*\n(?: *[\d,]+  .*\n)+)", re.MULTILINE)
 
 
 def build():
@@ -32,16 +33,15 @@ def build():
 
 
 def run(program, arguments, charts):
-    """Returns what the page shows of a run: all of a default run, and only the table of the others."""
+    """Returns what the page shows of a run: its tables, with their titles if there are several."""
     print(f"ringcached-bench {arguments}", flush=True)
     # A picture must not come from an earlier command.
     for chart in Path(charts).iterdir():
         chart.unlink()
     command = [program, *shlex.split(arguments), "--svg", charts]
     output = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
-    if arguments == "ring":
-        return output
-    return "".join(re.findall(r"^(?:NODES| *[\d,]+)  .*\n", output, re.MULTILINE))
+    tables = list(TABLE.finditer(output))
+    return tables[0]["rows"] if len(tables) == 1 else "\n".join(table[0] for table in tables)
 
 
 def main():
