@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The sandbox for a guide: four machines, cache-1 to cache-4 at 10.0.0.1 to 10.0.0.4, that share a file system.
+# The sandbox for a guide: five machines that share a file system. cache-1 to cache-4 are at 10.0.0.1 to
+# 10.0.0.4, and app-1 is at 10.0.0.5.
 #
 # guides.rs appends the guide's commands and runs the result in new network, mount and PID
 # namespaces, so nothing outlives the script. $1 is the directory of the programs.
@@ -28,15 +29,19 @@ openssl() { run openssl "$@"; }
 python3() { run /usr/bin/python3 "$@"; }
 sudo() { "$@"; }
 
-# Does what the package's unit does; tests/deploy has the real systemd. The machines share a file
-# system, so each gets a warm file of its own.
+# Does what the package's units do; tests/deploy has the real systemd.
 systemctl() {
     case $* in
-    'enable --now --no-block ringcached') ;;
-    'restart ringcached') signal_all TERM "$current_machine" ;;
+    'enable --now --no-block ringcached' | 'start --no-block ringcached') start_node_service ;;
+    'stop ringcached') signal_all TERM "$current_machine" ;;
+    'restart ringcached')
+        signal_all TERM "$current_machine"
+        start_node_service
+        ;;
+    'enable --now ringcached-proxy') start_proxy_service ;;
+    'reload ringcached-proxy') reload_proxy_service ;;
     *) fail "the sandbox cannot run: systemctl $*" ;;
     esac
-    ringcached --config $CONFIG --warm-file "/var/lib/ringcached/$current_machine"
 }
 
 # Fails if the node replies with an error, which nc itself would not notice.
@@ -109,9 +114,12 @@ expect_keys() {
     ((hits == ${1-$SAMPLE_KEYS})) || fail "$hits of $SAMPLE_KEYS keys are there"
 }
 
-# expect_canary ADDRESS...: each of these nodes serves the tutorial's item, but only after a login.
+# expect_canary ADDRESS...: the proxy on app-1 serves the tutorial's item, and so does each of these
+# nodes, but only after a login.
 expect_canary() {
-    local current_machine get=(ringcached get canary --server 127.0.0.1:11211 --tls --ca cluster/cert.pem)
+    local current_machine=10.0.0.5 get=(ringcached get canary --server 127.0.0.1:11211)
+    eventually prints '^hello$' "${get[@]}"
+    get+=(--tls --ca cluster/cert.pem)
     for current_machine in "$@"; do
         prints '^hello$' "${get[@]}" --user app --password-file password
         if "${get[@]}"; then fail "$current_machine asks for no password"; fi
@@ -140,6 +148,28 @@ run() {
     ip netns exec "$current_machine" "$@" || code=$?
     ((code == 0)) || echo "exit code $code on $current_machine from: $*" >&2
     return $code
+}
+
+# The machines share a file system, which is in memory, so each gets small files of its own.
+start_node_service() {
+    local files=/var/lib/ringcached/$current_machine
+    ringcached --config $CONFIG --warm-file "$files" --flash "$files.flash:64m"
+}
+
+# Returns when the proxy is ready, as with a unit of Type=notify.
+start_proxy_service() {
+    local options
+    read -ra options < <(sed -n 's/^OPTIONS="\(.*\)"$/\1/p' /etc/default/ringcached-proxy)
+    ringcached proxy "${options[@]}" --ready-file "$STATE/proxy.ready"
+    eventually test -s "$STATE/proxy.ready"
+}
+
+# Returns when the new process has taken over.
+reload_proxy_service() {
+    local old
+    old=$(ip netns pids "$current_machine")
+    kill -HUP "$old"
+    eventually test ! -e "/proc/$old/exe"
 }
 
 # start_in_background node|viewer ARGUMENT...: a node has started when it serves, and a viewer when
@@ -201,7 +231,7 @@ fail() {
 }
 
 build_machines() {
-    local directory number
+    local directory number names=(cache-{1..4} app-1)
     mount -t tmpfs none /run
     for directory in /etc /var/lib; do
         mkdir -p "$STATE$directory"/{upper,work}
@@ -210,9 +240,9 @@ build_machines() {
         mount -t tmpfs none "$directory/ringcached"
     done
     ip link add switch up type bridge
-    for number in 1 2 3 4; do
+    for number in 1 2 3 4 5; do
         touch "$STATE/10.0.0.$number.uts"
-        unshare "--uts=$STATE/10.0.0.$number.uts" hostname "cache-$number"
+        unshare "--uts=$STATE/10.0.0.$number.uts" hostname "${names[number - 1]}"
         ip netns add "10.0.0.$number"
         ip link add "port$number" up master switch type veth peer name eth0 netns "10.0.0.$number"
         ip -n "10.0.0.$number" address add "10.0.0.$number/24" dev eth0
