@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2024,SC2094 # The redirects need no root, and `secret` is a command as well as a file.
-# The packages of docs/install.md, the systemd sections of docs/deploy.md and docs/proxy.md, the HAProxy
-# commands of docs/guides/load-balancer.md, and the rotation of the secret in docs/operations.md.
+# The packages of docs/install.md, the systemd and HAProxy sections of docs/deploy.md and
+# docs/proxy.md, and the rotation of the secret in docs/operations.md.
 
 readonly LOCAL=127.0.0.1:11211 CONFIG=/etc/ringcached/ringcached.toml
 

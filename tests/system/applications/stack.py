@@ -39,7 +39,7 @@ class Servers:
 
 
 class BalancedCluster(Servers):
-    """ringcached nodes behind HAProxy, run as docs/guides/load-balancer.md says."""
+    """ringcached nodes behind HAProxy, run as docs/deploy.md says."""
 
     def __init__(self, program):
         self._cluster = sandbox.new_cluster("nodes", program)
