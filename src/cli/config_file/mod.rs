@@ -1,7 +1,8 @@
 //! The config file: a node's options by their long names, followed by tables for namespaces, users and
 //! remotes.
 //!
-//! Each mistake is reported with its line. Messages never quote a password.
+//! Each mistake is reported with its line. Messages never quote a password. That is why serde doesn't read
+//! the tables: its errors quote a value of the wrong type, such as the password in `users.alice = "..."`.
 
 mod entry;
 pub(crate) mod namespaces;
