@@ -1,6 +1,6 @@
 //! `drain`: makes a node hand over its slots and stop.
 
-use super::rebalance::paused_nodes;
+use super::rebalance_state::paused_nodes;
 use super::{AdminArgs, Operator};
 use clap::Args;
 use ringcached_terminal::progress::ProgressDisplay;

@@ -15,6 +15,7 @@ mod keys;
 mod progress;
 mod ready;
 mod rebalance;
+mod rebalance_state;
 mod reload;
 mod settings;
 mod stats;

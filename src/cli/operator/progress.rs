@@ -1,7 +1,7 @@
 //! `rebalance status --watch`: shows the progress until rebalancing completes.
 
 use super::Operator;
-use super::rebalance::{
+use super::rebalance_state::{
     NO_ACTIVITY, SilentMember, activity, paused_nodes, report_silent, request_progress,
     silent_members,
 };

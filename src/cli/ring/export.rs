@@ -1,7 +1,8 @@
 //! `ring export`: writes the owners of every slot for other programs. Slots are written one by one,
 //! as a ring can have a million of them.
 
-use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode};
+use super::cluster_args::RingClusterArgs;
 use super::cluster_file;
 use clap::Args;
 use ringcached_ring::Ring;

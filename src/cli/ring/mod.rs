@@ -2,7 +2,8 @@
 //! describes. Nothing here changes a cluster.
 
 mod change;
-pub(super) mod cluster;
+mod cluster;
+mod cluster_args;
 mod cluster_file;
 mod export;
 mod owner;

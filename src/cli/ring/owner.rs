@@ -1,7 +1,8 @@
 //! `ring owner`: shows which nodes own a key, and why. For a running cluster, it also shows
 //! what each owner has stored.
 
-use super::cluster::{Cluster, NamedNode, RingClusterArgs};
+use super::cluster::{Cluster, NamedNode};
+use super::cluster_args::RingClusterArgs;
 use crate::operator::show_copies;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;

@@ -2,7 +2,8 @@
 //! moved.
 
 use super::change::ChangeArgs;
-use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode};
+use super::cluster_args::RingClusterArgs;
 use clap::{ArgGroup, Args};
 use ringcached_cluster::{PlanFlaw, SlotSource};
 use ringcached_ring::analysis::{Balance, Load, Moved, Movement};

@@ -1,6 +1,7 @@
 //! `ring show`: shows how evenly a ring loads its nodes.
 
-use super::cluster::{Cluster, Constants, NamedNode, RingClusterArgs};
+use super::cluster::{Cluster, Constants, NamedNode};
+use super::cluster_args::RingClusterArgs;
 use clap::Args;
 use ringcached_ring::Ring;
 use ringcached_ring::analysis::{Balance, Load};

@@ -1,6 +1,6 @@
 //! The command line options of a node: memcached's flags, each with a long name too.
 
-use super::flash::SizedFile;
+use super::sized_file::SizedFile;
 use crate::config_file::namespaces::WantedCopies;
 use crate::options::{self, OptionSources};
 use crate::values::rate;

@@ -1,6 +1,6 @@
 //! Parses `-o`, memcached's extended options: each is a name or `name=value`.
 
-use super::flash::SizedFile;
+use super::sized_file::SizedFile;
 use crate::getopt::{LenientValue, atoi, misread};
 use ringcached_connections::OverLimit;
 use ringcached_credentials::{ClientCertificates, TlsVersion};

@@ -15,6 +15,7 @@ mod reload;
 mod secret_file;
 mod secrets;
 mod signals;
+mod sized_file;
 pub mod testing;
 mod users;
 

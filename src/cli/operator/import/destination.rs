@@ -1,7 +1,6 @@
 //! The cluster that an import writes to, and the versions by which it protects its clients' changes.
 
 use super::PATIENCE;
-use super::source::statistics;
 use crate::operator::items::{ClientPort, explained};
 use ringcached_client::internal::RemoteServer;
 use ringcached_client::{ClientBuilder, ClientError};
@@ -97,4 +96,12 @@ impl FleetVersions {
             statistics(&answer).map(|(name, version)| (name.to_owned(), version)).collect();
         Ok(Self { by_server, asked_at })
     }
+}
+
+/// The statistics in a reply that are numbers.
+pub(super) fn statistics(answer: &str) -> impl Iterator<Item = (&str, u64)> {
+    answer.lines().filter_map(|line| {
+        let (name, value) = line.strip_prefix("STAT ")?.split_once(' ')?;
+        Some((name, value.parse().ok()?))
+    })
 }

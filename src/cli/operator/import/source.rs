@@ -1,6 +1,6 @@
 //! One server that an import reads from.
 
-use super::destination::Destination;
+use super::destination::{Destination, statistics};
 use super::key_spool::{KeySpool, SpoolWriter};
 use crate::operator::items::explained;
 use futures_util::future::try_join_all;
@@ -137,14 +137,6 @@ impl ImportSource {
             sleep(BUSY_PAUSE).await;
         }
     }
-}
-
-/// The statistics in a reply that are numbers.
-pub(super) fn statistics(answer: &str) -> impl Iterator<Item = (&str, u64)> {
-    answer.lines().filter_map(|line| {
-        let (name, value) = line.strip_prefix("STAT ")?.split_once(' ')?;
-        Some((name, value.parse().ok()?))
-    })
 }
 
 /// An error with the advice for a source, whose flags begin with `--from`.
