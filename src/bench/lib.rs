@@ -1,6 +1,5 @@
 //! The program `ringcached-bench`. The top level of this crate compares ringcached's ring with other
-//! consistent hashing algorithms. [`load`] measures running servers, and [`scale`] simulates
-//! clusters that are too large to start.
+//! consistent hashing algorithms. [`load`] measures running servers.
 //!
 //! ```text
 //! Case (algorithm, nodes, layout) -> count the keys, time the lookups -> Row
@@ -25,7 +24,6 @@ mod noise;
 mod own;
 mod placement;
 mod rivals;
-pub mod scale;
 mod scenario;
 mod timing;
 mod tuning;

@@ -521,6 +521,9 @@ fn examples(text: &str) -> Vec<String> {
             return is_call.then(|| shown.to_owned());
         };
         let (options, arguments) = rest.split_once("-- ")?;
+        if options.contains("--bin scale") {
+            return None;
+        }
         if options.contains("--example modulo") {
             return Some(format!("ringcached-bench ring {arguments}"));
         }

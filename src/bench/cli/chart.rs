@@ -5,24 +5,25 @@ use ringcached_terminal::numbers::rounded;
 
 /// A line chart.
 #[derive(Clone, Debug)]
-pub(super) struct Chart {
-    pub(super) title: String,
-    pub(super) subtitle: String,
-    pub(super) x: Axis,
-    pub(super) y: Axis,
-    pub(super) series: Vec<Series>,
+pub struct Chart {
+    pub title: String,
+    pub subtitle: String,
+    pub x: Axis,
+    pub y: Axis,
+    pub series: Vec<Series>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Axis {
-    pub(super) name: &'static str,
-    pub(super) scale: Scale,
-    pub(super) format: fn(f64) -> String,
+pub struct Axis {
+    pub name: &'static str,
+    pub scale: Scale,
+    pub format: fn(f64) -> String,
 }
 
 impl Axis {
     /// An axis with plain numbers.
-    pub(super) fn new(name: &'static str, scale: Scale) -> Self {
+    #[must_use]
+    pub fn new(name: &'static str, scale: Scale) -> Self {
         let format = |number: f64| match number.abs() {
             ..100.0 => ((number * 1e4).round() / 1e4).to_string(),
             _ => rounded(number),
@@ -32,19 +33,19 @@ impl Axis {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scale {
+pub enum Scale {
     Linear,
     Logarithmic,
 }
 
 /// One line of the chart.
 #[derive(Clone, Debug)]
-pub(super) struct Series {
-    pub(super) name: String,
+pub struct Series {
+    pub name: String,
     /// Finite points, sorted by x.
-    pub(super) points: Vec<(f64, f64)>,
+    pub points: Vec<(f64, f64)>,
     /// The range to shade around the line: (x, low, high).
-    pub(super) band: Vec<(f64, f64, f64)>,
+    pub band: Vec<(f64, f64, f64)>,
 }
 
 /// A line with at most this many points gets a dot on each.
@@ -52,7 +53,8 @@ const DOTS_MAX: usize = 12;
 
 impl Chart {
     /// The chart as SVG; `None` if it has no points.
-    pub(super) fn draw(&self) -> Option<String> {
+    #[must_use]
+    pub fn draw(&self) -> Option<String> {
         let mut slide = Slide::new(&self.title, &self.subtitle);
         let font = Font::new(20.0).bold();
         let names = self.series.iter().map(|series| font.width(&series.name)).fold(0.0, f64::max);

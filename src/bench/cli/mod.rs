@@ -1,10 +1,10 @@
 //! The command line of `ringcached-bench`. Data goes to stdout, everything else to stderr.
 
-mod chart;
+// For the charts of `benches/scale`.
+#[doc(hidden)]
+pub mod chart;
 mod load;
 mod ring;
-mod scale;
-mod scale_charts;
 mod svg;
 
 use crate::Algorithm;
@@ -13,7 +13,7 @@ use ringcached_terminal::Exit;
 use ringcached_terminal::output;
 use std::ffi::OsString;
 
-/// Load-test cache servers, compare consistent hashing algorithms, and simulate large clusters
+/// Load-test cache servers, and compare consistent hashing algorithms
 #[derive(Debug, Parser)]
 #[command(name = "ringcached-bench", version, after_help = ringcached_terminal::EXIT_CODES)]
 struct BenchArguments {
@@ -27,8 +27,6 @@ enum BenchCommand {
     Load(Box<load::LoadArgs>),
     /// Compare ringcached's hash ring with other consistent hashing algorithms
     Ring(Box<ring::RingBenchArgs>),
-    /// Simulate failures and restarts in clusters of thousands of nodes
-    Scale(Box<scale::ScaleArgs>),
 }
 
 /// Runs one command line. The first argument is the program's name.
@@ -40,7 +38,6 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
     let ended = match command {
         BenchCommand::Load(args) => load::run(&args),
         BenchCommand::Ring(args) => ring::run(&args, &[]),
-        BenchCommand::Scale(args) => scale::run(&args),
     };
     ended.unwrap_or_else(|error| error.report())
 }

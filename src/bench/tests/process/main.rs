@@ -6,4 +6,3 @@
 mod load;
 mod load_redis;
 mod ring;
-mod scale;

@@ -37,14 +37,14 @@ impl Fact {
 
 /// One node's knowledge of all others.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NodeKnowledge {
+pub(crate) struct NodeKnowledge {
     facts: Vec<Fact>,
     mix: u64,
 }
 
 impl NodeKnowledge {
     /// Records a node info of this generation.
-    pub(super) fn info(&mut self, node: usize, generation: u64) {
+    pub(crate) fn info(&mut self, node: usize, generation: u64) {
         let known = self.of(node);
         if generation > known.generation() || generation == known.generation() && !known.is_down() {
             self.put(node, Fact::new(generation, Fact::INFO));
@@ -52,26 +52,26 @@ impl NodeKnowledge {
     }
 
     /// Records that a node is alive or suspect.
-    pub(super) fn alive(&mut self, node: usize, generation: u64) {
+    pub(crate) fn alive(&mut self, node: usize, generation: u64) {
         if generation > self.of(node).generation() {
             self.put(node, Fact::new(generation, 0));
         }
     }
 
     /// Records that a node is down or has left.
-    pub(super) fn down(&mut self, node: usize, generation: u64) {
+    pub(crate) fn down(&mut self, node: usize, generation: u64) {
         if generation >= self.of(node).generation() {
             self.put(node, Fact::new(generation, Fact::DOWN));
         }
     }
 
     /// Whether the knowledge about all nodes except `me` is correct.
-    pub(super) fn is(&self, truth: &Truth, me: usize) -> bool {
+    pub(crate) fn is(&self, truth: &Truth, me: usize) -> bool {
         self.mix ^ self.of(me).hash(me) == truth.mix ^ truth.facts[me].hash(me)
     }
 
     /// Number of other nodes about which the knowledge is wrong or missing.
-    pub(super) fn mistakes(&self, truth: &Truth, me: usize) -> u64 {
+    pub(crate) fn mistakes(&self, truth: &Truth, me: usize) -> u64 {
         let known = self.facts.iter().copied().chain(std::iter::repeat(Fact::default()));
         let wrong = known.zip(&truth.facts).enumerate();
         wrong.filter(|&(node, (known, fact))| known != *fact && node != me).count() as u64
@@ -92,14 +92,14 @@ impl NodeKnowledge {
 
 /// The true state of all nodes.
 #[derive(Debug)]
-pub(super) struct Truth {
+pub(crate) struct Truth {
     facts: Vec<Fact>,
     mix: u64,
 }
 
 impl Truth {
     /// Takes the generation of each node, and whether it is running.
-    pub(super) fn new(nodes: impl Iterator<Item = (u64, bool)>) -> Self {
+    pub(crate) fn new(nodes: impl Iterator<Item = (u64, bool)>) -> Self {
         let fact = |(generation, is_live): (u64, bool)| {
             if is_live {
                 Fact::new(generation, Fact::INFO)

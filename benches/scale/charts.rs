@@ -1,9 +1,10 @@
-//! The charts of `ringcached-bench scale`.
+//! The charts of a simulation.
 
-use crate::cli::chart::{Axis, Chart, Scale, Series};
-use crate::cli::scale::ScaleRow;
-use crate::scale::{ScaleEvent, Snapshot};
+use crate::ScaleRow;
+use crate::event::ScaleEvent;
+use crate::trial::Snapshot;
 use clap::ValueEnum;
+use ringcached_bench::cli::chart::{Axis, Chart, Scale, Series};
 use ringcached_terminal::numbers::thousands;
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 const POINTS_MAX: usize = 120;
 
 /// All charts for which the rows have figures, with their file names.
-pub(super) fn all(rows: &[ScaleRow]) -> Vec<(String, String)> {
+pub(crate) fn all(rows: &[ScaleRow]) -> Vec<(String, String)> {
     let sizes: BTreeSet<usize> = rows.iter().map(|row| row.nodes).collect();
     let mut pictures = Vec::new();
     for &nodes in &sizes {

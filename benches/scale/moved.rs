@@ -9,28 +9,28 @@ use std::collections::BTreeMap;
 
 /// The data that a ring change has to move.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct ToMove {
+pub(crate) struct ToMove {
     /// Number of slots of the ring.
-    pub slots: u32,
+    pub(crate) slots: u32,
     /// Slot copies that move, and the minimum for this change.
-    pub copies: Moved,
+    pub(crate) copies: Moved,
     /// Primaries that move, and the minimum for this change.
-    pub primaries: Moved,
+    pub(crate) primaries: Moved,
     /// Total number of slot copies before the change.
-    pub all_copies: u64,
+    pub(crate) all_copies: u64,
     /// Number of contiguous slot ranges that one node transfers to another.
-    pub runs: usize,
+    pub(crate) runs: usize,
     /// Slot copies received by the node that receives most.
-    pub received_most: u64,
+    pub(crate) received_most: u64,
     /// Slot copies sent by the node that sends most.
-    pub sent_most: u64,
+    pub(crate) sent_most: u64,
     /// Size of the new ring, which every node has to receive.
-    pub ring_bytes: usize,
+    pub(crate) ring_bytes: usize,
 }
 
 impl ToMove {
     /// Compares a ring with the one that follows it.
-    pub(super) fn new(old: &Ring, new: &Ring) -> Result<Self, RingError> {
+    pub(crate) fn new(old: &Ring, new: &Ring) -> Result<Self, RingError> {
         let layout = old.layout();
         let movement = Movement::new(old, new)?;
         let diff = Diff::new(old, new)?;
@@ -56,7 +56,7 @@ impl ToMove {
 }
 
 /// The nodes of the ring that a coordinator will derive once down nodes have lost their slots.
-pub(super) fn ring_nodes(own: &NodeInfo, members: &Members) -> Vec<Node> {
+pub(crate) fn ring_nodes(own: &NodeInfo, members: &Members) -> Vec<Node> {
     let others = members.iter().filter(|&(node, member)| node != own.node && member.is_live());
     let others = others.filter_map(|(_, member)| Some(member.current_info()?.ring_node()));
     let mut nodes: Vec<Node> = others.chain([own.ring_node()]).collect();
@@ -65,7 +65,7 @@ pub(super) fn ring_nodes(own: &NodeInfo, members: &Members) -> Vec<Node> {
 }
 
 /// Whether all witnesses derive the same view from a ring that they have agreed on.
-pub(super) fn have_one_view(ring: &Ring, witnesses: &[(NodeInfo, &Members)]) -> bool {
+pub(crate) fn have_one_view(ring: &Ring, witnesses: &[(NodeInfo, &Members)]) -> bool {
     let view = |(own, members): &(NodeInfo, &Members)| {
         let founded = ClusterId { generation: 0, founder: own.node };
         let settings = ClusterSettings::with_copies(ring.layout().copies);

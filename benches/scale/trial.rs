@@ -9,19 +9,12 @@
 //!
 //! The simulation stores no data and forwards no request; `tests/simulation` does, with few nodes.
 
-mod event;
-mod moved;
-mod seen;
-mod world;
-
-pub use event::ScaleEvent;
-pub use moved::ToMove;
-
-use moved::{have_one_view, ring_nodes};
+use crate::event::ScaleEvent;
+use crate::moved::{ToMove, have_one_view, ring_nodes};
+use crate::world::{PacketCount, ScaleWorld};
 use ringcached_gossip::GossipConfig;
 use ringcached_ring::{Layout, Node, Ring, RingError};
 use std::time::Duration;
-use world::{PacketCount, ScaleWorld};
 
 /// Time for a new cluster to settle, and time to measure its traffic at rest.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -35,78 +28,76 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A simulated cluster and the event to apply.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub(crate) struct Trial {
     /// The event to apply.
-    pub event: ScaleEvent,
+    pub(crate) event: ScaleEvent,
     /// Number of nodes before the event; for [`ScaleEvent::Start`], the number of nodes that start.
-    pub nodes: usize,
+    pub(crate) nodes: usize,
     /// Seed of the random choices: equal seeds give equal outcomes.
-    pub seed: u64,
+    pub(crate) seed: u64,
     /// Percentage of lost packets.
-    pub loss_percent: u32,
+    pub(crate) loss_percent: u32,
     /// Number of nodes that a rolling restart restarts.
-    pub restarted: usize,
+    pub(crate) restarted: usize,
     /// Maximum time to wait for a common view.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// The measured outcome of a trial.
 #[derive(Clone, Debug)]
-pub struct TrialOutcome {
+pub(crate) struct TrialOutcome {
     /// Time from the end of the event until all running nodes had the same view. `None` if this did
     /// not happen in time.
-    pub one_view: Option<Duration>,
+    pub(crate) one_view: Option<Duration>,
     /// Time from the end of the event until all but a thousandth of the changes were known. Each
     /// change counts once per node that has to learn it.
-    pub nearly_all_known: Option<Duration>,
+    pub(crate) nearly_all_known: Option<Duration>,
     /// Duration of the event itself.
-    pub event_duration: Duration,
+    pub(crate) event_duration: Duration,
     /// Number of times a running node was declared down, counted once per node that declared it.
-    pub false_deaths: u64,
+    pub(crate) false_deaths: u64,
     /// Number of running nodes that were declared down at least once.
-    pub falsely_dead: usize,
+    pub(crate) falsely_dead: usize,
     /// Traffic of a node before the event.
-    pub at_rest: Rate,
+    pub(crate) at_rest: Rate,
     /// Traffic of a node from the start of the event until all views agreed.
-    pub converging: Rate,
+    pub(crate) converging: Rate,
     /// Total traffic of a node in that time.
-    pub sent: SentTotals,
+    pub(crate) sent: SentTotals,
     /// Snapshots of the cluster from the start of the event, each with the traffic since the
     /// previous one.
-    pub snapshots: Vec<Snapshot>,
+    pub(crate) snapshots: Vec<Snapshot>,
     /// The data that the ring change has to move. `None` if there was no ring before.
-    pub to_move: Option<ToMove>,
+    pub(crate) to_move: Option<ToMove>,
 }
 
 /// The traffic that one node sends per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Rate {
+pub(crate) struct Rate {
     /// Packets per second.
-    pub packets: f64,
+    pub(crate) packets: f64,
     /// Payload bytes per second, without the overhead of encryption and UDP.
-    pub bytes: f64,
+    pub(crate) bytes: f64,
 }
 
 /// The total traffic that one node sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct SentTotals {
+pub(crate) struct SentTotals {
     /// Number of packets.
-    pub packets: f64,
+    pub(crate) packets: f64,
     /// Payload bytes.
-    pub bytes: f64,
+    pub(crate) bytes: f64,
 }
 
 /// One snapshot of a cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     /// Time since the start of the event.
-    pub after: Duration,
-    /// The fraction of the running nodes with correct knowledge of all others.
-    pub agreeing: f64,
+    pub(crate) after: Duration,
     /// Number of wrong or missing facts, summed over all nodes.
-    pub mistaken: u64,
+    pub(crate) mistaken: u64,
     /// Traffic of a node since the previous snapshot.
-    pub rate: Rate,
+    pub(crate) rate: Rate,
 }
 
 impl Trial {
@@ -114,7 +105,7 @@ impl Trial {
     ///
     /// # Errors
     /// Refuses more nodes than a ring can have.
-    pub fn run(&self) -> Result<TrialOutcome, RingError> {
+    pub(crate) fn run(&self) -> Result<TrialOutcome, RingError> {
         let config = GossipConfig::lan();
         let mut world = match self.event {
             ScaleEvent::Start => ScaleWorld::new(config, self.loss_percent, self.seed),
@@ -228,7 +219,6 @@ impl Watch {
         self.ended = world.now;
         self.snapshots.push(Snapshot {
             after: self.passed(world),
-            agreeing: world.agreeing() as f64 / live,
             mistaken: world.mistaken(),
             rate: sent.in_a_second(length),
         });
@@ -285,21 +275,18 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "full suite"]
     fn a_tenth_that_dies_at_once_is_missed_by_all() {
         let outcome = comes_to_one_view(ScaleEvent::Deaths, Duration::from_secs(15));
         assert!(outcome.to_move.unwrap().copies.moved > 0);
     }
 
     #[test]
-    #[ignore = "full suite"]
     fn a_zone_that_is_lost_is_missed_by_all() {
         let outcome = comes_to_one_view(ScaleEvent::Zone, Duration::from_secs(40));
         assert!(outcome.to_move.unwrap().copies.moved > 0);
     }
 
     #[test]
-    #[ignore = "full suite"]
     fn a_rolling_restart_moves_nothing() {
         let outcome = comes_to_one_view(ScaleEvent::Restart, Duration::from_secs(5));
         assert_eq!(outcome.to_move.unwrap().copies.moved, 0);

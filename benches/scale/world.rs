@@ -3,7 +3,7 @@
 //! The agents and their packets are those of the server. A packet arrives after a short delay or is
 //! lost; it is neither encrypted nor sent over a socket.
 
-use super::seen::{NodeKnowledge, Truth};
+use crate::seen::{NodeKnowledge, Truth};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, Members, NodeInfo, NodeState};
@@ -26,7 +26,7 @@ const FIRST_NODE: u64 = 1 << 60;
 const NO_GENERATION: u64 = 1_700_000_000_000;
 
 /// Number of zones. Nodes are assigned to zones round-robin.
-pub(super) const ZONES: usize = 3;
+pub(crate) const ZONES: usize = 3;
 
 /// Number of nodes that keep all member infos, as a server does. For the others the simulation only
 /// tracks whether their knowledge is correct. The infos that 5,000 nodes have of each other would
@@ -45,9 +45,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 96;
 
 /// Number of packets and of their payload bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PacketCount {
-    pub(super) packets: u64,
-    pub(super) bytes: u64,
+pub(crate) struct PacketCount {
+    pub(crate) packets: u64,
+    pub(crate) bytes: u64,
 }
 
 /// One simulated node.
@@ -97,14 +97,14 @@ impl Ord for Due {
 }
 
 /// A cluster and its network.
-pub(super) struct ScaleWorld {
-    pub(super) now: Duration,
-    pub(super) sent: PacketCount,
+pub(crate) struct ScaleWorld {
+    pub(crate) now: Duration,
+    pub(crate) sent: PacketCount,
     /// Number of times a running node was declared down in its current generation, counted once per
     /// node that declared it.
-    pub(super) false_deaths: u64,
+    pub(crate) false_deaths: u64,
     /// The running nodes that were declared down at least once.
-    pub(super) falsely_dead: BTreeSet<usize>,
+    pub(crate) falsely_dead: BTreeSet<usize>,
     hosts: Vec<SimulatedHost>,
     queue: BinaryHeap<Reverse<Due>>,
     count: u64,
@@ -114,7 +114,7 @@ pub(super) struct ScaleWorld {
 }
 
 impl ScaleWorld {
-    pub(super) fn new(config: GossipConfig, loss_percent: u32, seed: u64) -> Self {
+    pub(crate) fn new(config: GossipConfig, loss_percent: u32, seed: u64) -> Self {
         Self {
             now: Duration::ZERO,
             sent: PacketCount::default(),
@@ -131,7 +131,7 @@ impl ScaleWorld {
 
     /// Creates a cluster in which every node has long had the infos of all others. Each node
     /// receives them in ordinary packets, without the burst of a simultaneous start.
-    pub(super) fn settled(
+    pub(crate) fn settled(
         nodes: usize,
         config: GossipConfig,
         loss_percent: u32,
@@ -171,13 +171,13 @@ impl ScaleWorld {
     }
 
     /// Adds and starts a node, with the first nodes as its seeds.
-    pub(super) fn add(&mut self) {
+    pub(crate) fn add(&mut self) {
         self.add_host();
         self.start(self.hosts.len() - 1);
     }
 
     /// Starts or restarts a node, which then knows no other node.
-    pub(super) fn start(&mut self, node: usize) {
+    pub(crate) fn start(&mut self, node: usize) {
         let host = &mut self.hosts[node];
         host.starts += 1;
         host.leaving = false;
@@ -192,12 +192,12 @@ impl ScaleWorld {
     }
 
     /// Stops a node at once: it fails, or its process ends after it has left.
-    pub(super) fn kill(&mut self, node: usize) {
+    pub(crate) fn kill(&mut self, node: usize) {
         self.hosts[node].agent = None;
     }
 
     /// Makes a node announce that it leaves.
-    pub(super) fn leave(&mut self, node: usize) {
+    pub(crate) fn leave(&mut self, node: usize) {
         let now = self.now;
         let host = &mut self.hosts[node];
         host.leaving = true;
@@ -207,15 +207,15 @@ impl ScaleWorld {
         self.drain(node);
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.hosts.len()
     }
 
-    pub(super) fn zone_of(node: usize) -> usize {
+    pub(crate) fn zone_of(node: usize) -> usize {
         node % ZONES
     }
 
-    pub(super) fn random(&mut self, end: usize) -> usize {
+    pub(crate) fn random(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end)
     }
 
@@ -224,12 +224,12 @@ impl ScaleWorld {
         hosts.filter_map(|(node, host)| Some((node, host, host.agent.as_ref()?)))
     }
 
-    pub(super) fn live(&self) -> usize {
+    pub(crate) fn live(&self) -> usize {
         self.running().count()
     }
 
     /// The true state of all nodes that ever existed.
-    pub(super) fn truth(&self) -> Truth {
+    pub(crate) fn truth(&self) -> Truth {
         let stands = |host: &SimulatedHost| match &host.agent {
             Some(agent) => (agent.generation() - NO_GENERATION, !host.leaving),
             None => (host.starts, false),
@@ -238,24 +238,24 @@ impl ScaleWorld {
     }
 
     /// Whether all running nodes have correct knowledge of all others.
-    pub(super) fn agrees(&self) -> bool {
+    pub(crate) fn agrees(&self) -> bool {
         self.agreeing() == self.live()
     }
 
     /// Number of running nodes with correct knowledge of all others.
-    pub(super) fn agreeing(&self) -> usize {
+    pub(crate) fn agreeing(&self) -> usize {
         let truth = self.truth();
         self.running().filter(|(node, host, _)| host.knowledge.is(&truth, *node)).count()
     }
 
     /// Number of wrong or missing facts, summed over all running nodes.
-    pub(super) fn mistaken(&self) -> u64 {
+    pub(crate) fn mistaken(&self) -> u64 {
         let truth = self.truth();
         self.running().map(|(node, host, _)| host.knowledge.mistakes(&truth, node)).sum()
     }
 
     /// Each running witness: its own info and its members.
-    pub(super) fn witnesses(&self) -> Vec<(NodeInfo, &Members)> {
+    pub(crate) fn witnesses(&self) -> Vec<(NodeInfo, &Members)> {
         let kept = self.running().filter_map(|(node, host, agent)| {
             let own = NodeInfo { generation: agent.generation(), ..info(node, 1) };
             Some((own, host.members.as_ref()?))
@@ -263,7 +263,7 @@ impl ScaleWorld {
         kept.collect()
     }
 
-    pub(super) fn run(&mut self, length: Duration) {
+    pub(crate) fn run(&mut self, length: Duration) {
         let end = self.now + length;
         while self.queue.peek().is_some_and(|Reverse(due)| due.at <= end) {
             if let Some(Reverse(due)) = self.queue.pop() {

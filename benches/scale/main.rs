@@ -1,22 +1,33 @@
-//! `ringcached-bench scale`: simulates clusters of thousands of nodes through mass events. The gossip,
-//! membership and ring code is the server's, in virtual time.
+//! Simulates clusters of thousands of nodes through mass events. The gossip, membership and ring code is
+//! the server's, in virtual time.
 
-use crate::cli::{scale_charts, svg};
-use crate::scale::{ScaleEvent, ToMove, Trial, TrialOutcome};
+mod charts;
+mod event;
+mod moved;
+mod seen;
+mod trial;
+mod world;
+
+use clap::Parser;
+use event::ScaleEvent;
+use moved::ToMove;
 use ringcached_terminal::check::{self, Check};
 use ringcached_terminal::numbers::{percent, rounded, tenths, thousands, thousandths};
 use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
 use ringcached_terminal::progress::ProgressDisplay;
 use ringcached_terminal::{CliError, Exit, units};
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use trial::{Trial, TrialOutcome};
 
 /// Maximum number of simulated nodes. Their addresses come from one private network, and their
 /// knowledge of each other takes gigabytes long before.
 const NODES_MAX: u64 = 20_000;
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Parser)]
 #[command(after_help = "\
 Each simulation runs until all live nodes agree on the members. Simulating 5,000 nodes takes 16 GB of memory.
 
@@ -63,12 +74,16 @@ pub(crate) struct ScaleArgs {
 const FIGURES: [&str; 3] = ["one_view_s", "false_deaths", "moved"];
 
 /// The outcomes of one event with one cluster size, from several seeds.
-pub(super) struct ScaleRow {
-    pub(super) nodes: usize,
-    pub(super) event: ScaleEvent,
-    pub(super) outcomes: Vec<TrialOutcome>,
+pub(crate) struct ScaleRow {
+    pub(crate) nodes: usize,
+    pub(crate) event: ScaleEvent,
+    pub(crate) outcomes: Vec<TrialOutcome>,
     /// Time spent on the simulation.
     took: Duration,
+}
+
+fn main() -> ExitCode {
+    run(&ScaleArgs::parse()).unwrap_or_else(|error| error.report()).into()
 }
 
 /// Simulates all cases, prints and draws the results, and evaluates the checks.
@@ -79,7 +94,10 @@ pub(crate) fn run(args: &ScaleArgs) -> Result<Exit, CliError> {
     let table = table(&rows);
     output::print_table(&table, &BTreeMap::from([("rows", &table)]), format)?;
     if let Some(folder) = &args.svg {
-        svg::save(folder, &scale_charts::all(&rows))?;
+        fs::create_dir_all(folder).map_err(CliError::failed)?;
+        for (name, picture) in charts::all(&rows) {
+            fs::write(folder.join(name), picture).map_err(CliError::failed)?;
+        }
     }
     if format.is_for_people() {
         output::note(
@@ -124,7 +142,7 @@ fn simulate(args: &ScaleArgs) -> Result<Vec<ScaleRow>, CliError> {
 impl ScaleRow {
     /// Seconds until all nodes had one view, in ascending order. Infinite if that did not happen in
     /// time.
-    pub(super) fn one_view_s(&self) -> Vec<f64> {
+    pub(crate) fn one_view_s(&self) -> Vec<f64> {
         self.seconds(|outcome| outcome.one_view)
     }
 

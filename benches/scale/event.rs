@@ -1,6 +1,6 @@
 //! The events that a simulated cluster can go through.
 
-use super::world::{ScaleWorld, ZONES};
+use crate::world::{ScaleWorld, ZONES};
 use clap::ValueEnum;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const RETURN_TIME: Duration = Duration::from_secs(1);
 
 /// An event that affects many nodes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum ScaleEvent {
+pub(crate) enum ScaleEvent {
     /// All nodes start at once, without a cluster to join.
     Start,
     /// The cluster grows by 10% at once.
@@ -32,8 +32,7 @@ pub enum ScaleEvent {
 
 impl ScaleEvent {
     /// The name for `--events`.
-    #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Join => "join",
@@ -45,7 +44,7 @@ impl ScaleEvent {
 
     /// Applies the event to a cluster. `watch` advances the simulation between the steps; the time
     /// after the last step is left to the caller.
-    pub(super) fn apply(
+    pub(crate) fn apply(
         self,
         world: &mut ScaleWorld,
         nodes: usize,
