@@ -1,9 +1,8 @@
 //! The charts of a simulation.
 
-use crate::ScaleRow;
 use crate::event::ScaleEvent;
+use crate::report::ScaleRow;
 use crate::trial::Snapshot;
-use clap::ValueEnum;
 use ringcached_bench::cli::chart::{Axis, Chart, Scale, Series};
 use ringcached_terminal::numbers::thousands;
 use std::collections::BTreeSet;
@@ -19,9 +18,6 @@ pub(crate) fn all(rows: &[ScaleRow]) -> Vec<(String, String)> {
         let of_size: Vec<&ScaleRow> = rows.iter().filter(|row| row.nodes == nodes).collect();
         pictures.push((format!("scale-convergence-{nodes}.svg"), convergence(&of_size, nodes)));
         pictures.push((format!("scale-traffic-{nodes}.svg"), traffic(&of_size, nodes)));
-    }
-    if sizes.len() > 1 {
-        pictures.push(("scale-one-view.svg".to_owned(), one_view(rows)));
     }
     pictures.into_iter().filter_map(|(name, chart)| Some((name, chart.draw()?))).collect()
 }
@@ -51,8 +47,8 @@ fn convergence(rows: &[&ScaleRow], nodes: usize) -> Chart {
 fn traffic(rows: &[&ScaleRow], nodes: usize) -> Chart {
     let series = |snapshots: &[Snapshot]| {
         let point =
-            |snapshot: &Snapshot| (snapshot.after.as_secs_f64(), snapshot.rate.bytes / 1000.0);
-        snapshots.iter().filter(|snapshot| snapshot.rate.bytes > 0.0).map(point).collect()
+            |snapshot: &Snapshot| (snapshot.after.as_secs_f64(), snapshot.bytes_per_s / 1000.0);
+        snapshots.iter().filter(|snapshot| snapshot.bytes_per_s > 0.0).map(point).collect()
     };
     Chart {
         title: format!("Gossip traffic in a cluster of {} nodes", thousands(nodes as u64)),
@@ -75,39 +71,31 @@ fn lines(rows: &[&ScaleRow], points: impl Fn(&[Snapshot]) -> Vec<(f64, f64)>) ->
     events.map(line).collect()
 }
 
-/// Time until all nodes have one view, by cluster size.
-fn one_view(rows: &[ScaleRow]) -> Chart {
-    let line = |event: ScaleEvent| {
-        let mut points = Vec::new();
-        let mut band = Vec::new();
-        for row in rows.iter().filter(|row| row.event == event) {
-            let views = row.one_view_s();
-            let last = views[views.len() - 1];
-            if last.is_finite() {
-                points.push((row.nodes as f64, views[views.len() / 2]));
-                band.push((row.nodes as f64, views[0], last));
-            }
-        }
-        Series { name: event.name().to_owned(), points, band }
-    };
-    Chart {
-        title: "Time until all nodes agree on the members".into(),
-        subtitle: "Lines show the median run, and shading the fastest to the slowest (simulated)"
-            .into(),
-        x: Axis::new("Nodes", Scale::Logarithmic),
-        y: Axis::new("Seconds (log scale)", Scale::Logarithmic),
-        series: ScaleEvent::value_variants()
-            .iter()
-            .map(|&event| line(event))
-            .filter(|line| !line.points.is_empty())
-            .collect(),
-    }
-}
-
 /// Reduces the number of points but keeps the first and the last.
 fn thinned(points: Vec<(f64, f64)>) -> Vec<(f64, f64)> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let last = points.len().saturating_sub(1);
     let kept = points.into_iter().enumerate();
     kept.filter(|(place, _)| place % step == 0 || *place == last).map(|(_, point)| point).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trial::Trial;
+
+    #[test]
+    fn each_size_gets_two_charts() {
+        let event = ScaleEvent::Deaths;
+        let rows = [12, 30].map(|nodes| {
+            let outcomes = vec![Trial { event, nodes, seed: 0 }.run().unwrap()];
+            ScaleRow { nodes, event, outcomes }
+        });
+        let charts = all(&rows);
+        assert_eq!(charts.len(), 4);
+        for (name, text) in charts {
+            assert!(text.trim_end().ends_with("</svg>") && text.contains("deaths"), "{name}");
+            assert!(!text.contains("NaN"), "{name}");
+        }
+    }
 }

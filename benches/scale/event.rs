@@ -9,6 +9,9 @@ use std::time::Duration;
 const TENTH: usize = 10;
 const HUNDREDTH: usize = 100;
 
+/// A rolling restart ends after this many nodes, because the rest would only take longer to simulate.
+const RESTARTED_MAX: usize = 300;
+
 /// Steps of a rolling restart. A node announces that it leaves, and its process is gone for a
 /// while. After its return the next nodes wait a little.
 const LEAVE_TIME: Duration = Duration::from_millis(200);
@@ -26,7 +29,7 @@ pub(crate) enum ScaleEvent {
     Deaths,
     /// All nodes of one of three zones fail at once.
     Zone,
-    /// A rolling restart of 1% of the nodes at a time, each down for two seconds.
+    /// A rolling restart of up to 300 nodes, 1% of the cluster at a time, each down for two seconds.
     Restart,
 }
 
@@ -48,7 +51,6 @@ impl ScaleEvent {
         self,
         world: &mut ScaleWorld,
         nodes: usize,
-        restarted: usize,
         mut watch: impl FnMut(&mut ScaleWorld, Duration),
     ) {
         match self {
@@ -64,7 +66,7 @@ impl ScaleEvent {
                 lost.for_each(|node| world.kill(node));
             }
             Self::Restart => {
-                let order = choose_nodes(world, restarted.min(nodes));
+                let order = choose_nodes(world, RESTARTED_MAX.min(nodes));
                 for (turn, group) in order.chunks(nodes.div_ceil(HUNDREDTH)).enumerate() {
                     if turn > 0 {
                         watch(world, RETURN_TIME);

@@ -15,7 +15,7 @@ use ringcached_wire::gossip::{
     GOSSIP_BYTES_MAX, GossipMessage, Identity, Recipient, encode_gossip,
 };
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -42,13 +42,6 @@ const STARTED_WITHIN_US: u64 = 340_000;
 
 /// Maximum overhead of a parcel beyond its node infos, in bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 96;
-
-/// Number of packets and of their payload bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PacketCount {
-    pub(crate) packets: u64,
-    pub(crate) bytes: u64,
-}
 
 /// One simulated node.
 struct SimulatedHost {
@@ -99,12 +92,10 @@ impl Ord for Due {
 /// A cluster and its network.
 pub(crate) struct ScaleWorld {
     pub(crate) now: Duration,
-    pub(crate) sent: PacketCount,
+    pub(crate) sent_bytes: u64,
     /// Number of times a running node was declared down in its current generation, counted once per
     /// node that declared it.
     pub(crate) false_deaths: u64,
-    /// The running nodes that were declared down at least once.
-    pub(crate) falsely_dead: BTreeSet<usize>,
     hosts: Vec<SimulatedHost>,
     queue: BinaryHeap<Reverse<Due>>,
     count: u64,
@@ -117,9 +108,8 @@ impl ScaleWorld {
     pub(crate) fn new(config: GossipConfig, loss_percent: u32, seed: u64) -> Self {
         Self {
             now: Duration::ZERO,
-            sent: PacketCount::default(),
+            sent_bytes: 0,
             false_deaths: 0,
-            falsely_dead: BTreeSet::new(),
             hosts: Vec::new(),
             queue: BinaryHeap::new(),
             count: 0,
@@ -243,7 +233,7 @@ impl ScaleWorld {
     }
 
     /// Number of running nodes with correct knowledge of all others.
-    pub(crate) fn agreeing(&self) -> usize {
+    fn agreeing(&self) -> usize {
         let truth = self.truth();
         self.running().filter(|(node, host, _)| host.knowledge.is(&truth, *node)).count()
     }
@@ -342,13 +332,11 @@ impl ScaleWorld {
             && host.agent.as_ref().is_some_and(|agent| agent.generation() == generation)
         {
             self.false_deaths += 1;
-            self.falsely_dead.insert(node_down);
         }
     }
 
     fn transmit(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) {
-        self.sent.packets += 1;
-        self.sent.bytes += bytes.len() as u64;
+        self.sent_bytes += bytes.len() as u64;
         let lost = self.rng.random_range(0..100) < self.loss_percent;
         let target = host_at(to).filter(|&target| target < self.hosts.len());
         if !lost && let Some(target) = target {
