@@ -12,8 +12,8 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import Failed, note
-from harness.script import built_program, markdown_table
+from harness import Failed, docs, note
+from harness.script import built_program, machine, markdown_table
 
 MIB = 1 << 20
 RUN_TIMEOUT_S = 900
@@ -85,11 +85,6 @@ def version(program):
     return re.search(r"\d+\.\d+\.\d+", run.stdout + run.stderr)[0]
 
 
-def machine():
-    processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    return f"{len(os.sched_getaffinity(0))} cores" + (f" ({processor[1]})" if processor else "")
-
-
 def print_conditions(*programs):
     versions = ", ".join(f"{Path(program).name} {version(program)}" for program in programs)
     print(f"`{shlex.join(sys.argv)}`: {versions}.")
@@ -98,13 +93,7 @@ def print_conditions(*programs):
 
 def replace_figures(page, script, figures):
     """Replaces the part of a page that is marked as made by `script`."""
-    marked = re.compile(
-        rf"(<!-- made by benches/compare/{script} -->\n).*?(<!-- end -->)", re.DOTALL
-    )
-    text, count = marked.subn(lambda found: f"{found[1]}{figures}\n{found[2]}", page.read_text())
-    if count != 1:
-        raise Failed(f"{page} does not say where the figures of {script} go")
-    page.write_text(text)
+    docs.replace_figures(page, f"benches/compare/{script}", figures)
 
 
 def conditions(rivals):

@@ -1,5 +1,5 @@
 //! The throughput between two processes on this machine: over one stream of bare quinn, over TLS on
-//! TCP, and over plain TCP. `benches/compare/elastic.py` compares slot transfers with these numbers.
+//! TCP, and over plain TCP. `benches/compare/links.py` compares forwarded values with these numbers.
 //!
 //! The receiver is a second process of this program. Each process has a single-threaded runtime, as
 //! a node has for its links. The socket buffers are those of a node; all other settings of quinn

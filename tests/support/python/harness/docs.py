@@ -1,9 +1,9 @@
-"""The examples that users copy, so that tests run those rather than their own."""
+"""The docs: the examples that users copy, so that tests run those, and the figures that scripts write."""
 
 import re
 
 from .network import Host
-from .script import ROOT
+from .script import ROOT, Failed
 
 
 def code_blocks(page, language):
@@ -22,3 +22,12 @@ def haproxy_config(nodes):
         )
         config += f"    server {node.name} {node.address}{check}\n"
     return config
+
+
+def replace_figures(page, command, figures):
+    """Replaces the part of a page that is marked as made by `command`."""
+    marked = re.compile(rf"(<!-- made by {command} -->\n).*?(<!-- end -->)", re.DOTALL)
+    text, count = marked.subn(lambda found: f"{found[1]}{figures}\n{found[2]}", page.read_text())
+    if count != 1:
+        raise Failed(f"{page} does not say where the figures of {command} go")
+    page.write_text(text)

@@ -119,6 +119,9 @@ class Process:
     def peak_rss_bytes(self):
         return self._memory_bytes("VmHWM")
 
+    def reset_peak_rss(self):
+        Path(f"/proc/{self.pid}/clear_refs").write_text("5")
+
     def _memory_bytes(self, field):
         try:
             status = Path(f"/proc/{self.pid}/status").read_text()

@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import sys
@@ -91,6 +92,11 @@ def wait_until(what, holds, timeout_s=TIMEOUT_S, interval_s=POLL_INTERVAL_S):
         time.sleep(interval_s)
 
 
+def machine():
+    processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    return f"{len(os.sched_getaffinity(0))} cores" + (f" ({processor[1]})" if processor else "")
+
+
 def note(text):
     """Reports progress on stderr, which leaves stdout to the results."""
     print(f"{time.monotonic() - _STARTED_AT:6.1f} s  {text}", file=sys.stderr, flush=True)
@@ -100,6 +106,6 @@ def table(title, columns, rows):
     print(f"\n### {title}\n\n{markdown_table(columns, rows)}", flush=True)
 
 
-def markdown_table(columns, rows):
-    lines = [columns, ["---", *["---:"] * (len(columns) - 1)], *rows]
+def markdown_table(columns, rows, text_columns=1):
+    lines = [columns, ["---"] * text_columns + ["---:"] * (len(columns) - text_columns), *rows]
     return "\n".join(f"| {' | '.join(map(str, line))} |" for line in lines)
