@@ -44,7 +44,7 @@ impl BatchClock {
             since: Cell::new(now),
             patience_ms: Cell::new(worker.rpc().deadline_ms()),
             extended_to: Cell::default(),
-            end: Cell::new(Timestamp::from_unix_ms(u64::MAX)),
+            end: Cell::new(NEVER),
         }
     }
 
@@ -56,6 +56,11 @@ impl BatchClock {
     /// Has the batch end by this time, whatever happens.
     pub(super) fn end_by(&self, end: Timestamp) {
         self.end.set(self.end.get().min(end));
+    }
+
+    /// Whether the client has [named a deadline](Self::end_by) of its own.
+    pub(super) fn has_own_deadline(&self) -> bool {
+        self.end.get() != NEVER
     }
 
     /// Gives the batch all of its time again.
@@ -125,6 +130,8 @@ impl BatchClock {
         self.sleep_ms(if has_just_changed { RING_CHANGE_PAUSE_MS } else { RETRY_PAUSE_MS }).await;
     }
 }
+
+const NEVER: Timestamp = Timestamp::from_unix_ms(u64::MAX);
 
 /// Milliseconds between two attempts.
 const RETRY_PAUSE_MS: u64 = 5;

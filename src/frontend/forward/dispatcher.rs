@@ -11,7 +11,9 @@ use ringcached_cluster::PlacedKey;
 use ringcached_connections::Reserved;
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::{Failure, Request};
-use ringcached_replication::{FlashWait, MirrorFetch, Primary, ReplyBuilder, SentCopies, Worker};
+use ringcached_replication::{
+    BatchGuard, FlashWait, MirrorFetch, Primary, ReplyBuilder, SentCopies, Worker,
+};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_wire::{Execute, ForwardedRequest, Reply, Role};
 use smallvec::SmallVec;
@@ -66,6 +68,16 @@ impl Dispatcher {
 
     pub(super) fn worker(&self) -> &Rc<Worker> {
         &self.worker
+    }
+
+    /// Begins another batch of the worker, in which these requests go on. If they have a deadline of their own,
+    /// that says whether their client still waits, so a stall is no reason to refuse them.
+    pub(super) fn resume(&self) -> BatchGuard<'_> {
+        let batch = self.worker.begin_client_batch();
+        if self.clock.has_own_deadline() {
+            self.worker.mark_requests_fresh();
+        }
+        batch
     }
 
     pub(super) fn requests(&self) -> &DeferredRequests {

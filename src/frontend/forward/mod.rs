@@ -204,7 +204,7 @@ impl Forwarding {
             && matches!(self.path, Path::Fast(..))
             && !clock.is_past_deadline()
         {
-            let _batch = dispatcher.worker().begin_client_batch();
+            let _batch = dispatcher.resume();
             dispatcher.execute_loaded(waker);
         }
         self.poll_fast_path(waker);
@@ -276,7 +276,7 @@ impl Forwarding {
     fn poll_slow_path(&mut self, waker: &Waker) {
         let Path::Slow(future) = &mut self.path else { return };
         let dispatcher = &self.dispatcher;
-        let _batch = dispatcher.worker().begin_client_batch();
+        let _batch = dispatcher.resume();
         // A call may end as soon as it is sent, and otherwise has to be given the waker.
         loop {
             if let Poll::Ready(room) = future.as_mut().poll(&mut Context::from_waker(waker)) {

@@ -7,8 +7,9 @@ use crate::settings::SessionSettings;
 use futures_util::FutureExt;
 use ringcached_access::{RateLimits, RequestsPerS};
 use ringcached_links::Link;
-use ringcached_protocol::item::{Key, Outcome, Response, Timestamp};
+use ringcached_protocol::item::{Delete, Key, Op, Outcome, Response, Timestamp, Wanted};
 use ringcached_protocol::memcache::StatsWriter;
+use ringcached_protocol::mux::{MuxAttempt, MuxItem, MuxRequest, MuxWrite};
 use ringcached_replication::testing::{START_MS, parts_of, tick};
 use ringcached_replication::{Executor, Primary, ReplicationParts, Worker};
 use ringcached_ring::NodeId;
@@ -120,6 +121,7 @@ impl Scene {
         while !self.session.has_pending_output(Waker::noop()) {
             assert!(self.clock_ms.fetch_add(5, Ordering::Relaxed) < START_MS + 60_000);
             tick(&self.parts, self.parts.clock.now());
+            self.session.thread.worker.rpc().timers().fire_due(self.parts.clock.now());
         }
         self.send("").1
     }
@@ -302,6 +304,36 @@ fn requests_that_wait_for_their_own_node_keep_their_order_and_are_not_counted_as
     let sums = scene.parts.telemetry.stats.sums();
     assert_eq!((sums.requests(), sums.requests_forwarded), (2, 0));
     assert_eq!(scene.parts.telemetry.stats.sums_for_peers().requests(), 0);
+}
+
+#[test]
+fn a_write_with_its_own_deadline_may_wait_for_a_node_that_has_just_resumed() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Me);
+    scene.send("multiplex 1\r\n");
+    scene.parts.authority.leases().set(OTHER, scene.parts.clock.now());
+    let resumed_ms = START_MS + 10_000;
+    scene.clock_ms.store(resumed_ms, Ordering::Relaxed);
+    tick(&scene.parts, scene.parts.clock.now());
+
+    let mut frame = Vec::new();
+    let delete = MuxItem {
+        number: 0,
+        joins_previous: false,
+        deadline_ms: resumed_ms + 400,
+        clock_s: scene.parts.clock.now().unix_s(),
+        room_bytes: 0,
+        wants_tracking: false,
+        write: Some(MuxWrite { id: 1, attempt: MuxAttempt::First { sent_ms: resumed_ms } }),
+        key: Key::new(key.as_bytes()).unwrap(),
+        op: Op::Delete(Delete::default()),
+        wanted: Wanted::NOTHING,
+    };
+    MuxRequest::Item(delete).write_head(0, &mut frame);
+    scene.send_after(Duration::ZERO, &frame);
+    // Its lease has run out, so it keeps trying until the deadline.
+    scene.finish();
+    assert_eq!(scene.parts.clock.now().unix_ms(), resumed_ms + 400);
 }
 
 #[test]
