@@ -17,7 +17,7 @@ use ringcached_cluster::{
 };
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{
-    GossipMessage, Identity, Recipient, SwimState, decode_gossip, swim_header,
+    GossipMessage, Identity, NodeInfoVersion, Recipient, SwimState, decode_gossip, swim_header,
 };
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -270,14 +270,19 @@ impl Agent {
                 self.detector.refute_suspicion(from, &of, incarnation, &mut self.effects);
             }
             GossipMessage::InfoSummary { from, infos, checksum, .. } => {
-                self.send_recent_deaths(from);
+                self.send_recent_deaths(from, |_| true);
                 self.infos.answer_summary(me, from, (infos, checksum), &mut self.effects);
             }
             GossipMessage::InfoVersions { from, first, last, versions, .. } => {
                 let difference = self.infos.compare(NodeId(first), NodeId(last), &versions);
                 if !difference.newer.is_empty() {
-                    self.send_recent_deaths(from);
+                    self.send_recent_deaths(from, |_| true);
                 }
+                // A packet has room for only some of many deaths, and these are the ones that it has missed.
+                self.send_recent_deaths(from, |dead| {
+                    let listed = |version: &NodeInfoVersion| (version.node(), version.generation);
+                    versions.iter().map(listed).any(|live| live == (dead.node(), dead.generation))
+                });
                 difference.resolve(me, from, &mut self.effects);
             }
             GossipMessage::InfoRequest { from, nodes, .. } => {
@@ -354,9 +359,9 @@ impl Agent {
 
     /// Reports recent deaths along with node infos, which do not contain them. A node that only
     /// received the node info of a dead node would take that node for alive.
-    fn send_recent_deaths(&mut self, to: Identity) {
+    fn send_recent_deaths(&mut self, to: Identity, is_wanted: impl Fn(&Identity) -> bool) {
         if self.participation.takes_part() && self.claim.has_majority() {
-            self.detector.send_recent_deaths(to, &mut self.effects);
+            self.detector.send_recent_deaths(to, is_wanted, &mut self.effects);
         }
     }
 
@@ -770,6 +775,29 @@ mod tests {
             matches!(down[..], [MemberEvent::Down(notice)] if notice.node == NodeId(3)),
             "{down:?}"
         );
+    }
+
+    #[test]
+    fn one_comparison_finds_the_missed_death_among_many() {
+        let mut informed = agent(1);
+        let mut other = agent(2);
+        meet(&mut informed, &mut other);
+        for (agent, last_dead) in [(&mut informed, 1000), (&mut other, 999)] {
+            for node in 3..=1000 {
+                agent.infos.store_infos(&[&encode_info(&info(node)).unwrap()]);
+            }
+            agent.settle();
+            (3..=last_dead).for_each(|node| agent.declare_down(NodeId(node), 1, Duration::ZERO));
+            // The rumours die down.
+            for _ in 0..1000 {
+                agent.detector.gossip(&mut agent.effects);
+                while agent.poll_transmit().is_some() {}
+            }
+        }
+        assert_eq!((informed.live(), other.live()), (1, 2));
+        informed.infos.start_comparison(&informed.detector, &mut informed.effects);
+        converse(&mut informed, &mut other);
+        assert_eq!(other.live(), 1);
     }
 
     /// Delivers the packets between two agents until they fall silent. Those to others are lost.

@@ -287,9 +287,14 @@ impl FailureDetector {
     }
 
     /// Tells a node of recent deaths, because it may have missed the news.
-    pub(crate) fn send_recent_deaths(&self, to: Identity, effects: &mut Effects) {
+    pub(crate) fn send_recent_deaths(
+        &self,
+        to: Identity,
+        is_wanted: impl Fn(&Identity) -> bool,
+        effects: &mut Effects,
+    ) {
         let mut recent = self.reported.recent_deaths(effects.now, DEATHS_RECENT);
-        recent.retain(|of| of.node() != to.node());
+        recent.retain(|of| of.node() != to.node() && is_wanted(of));
         if recent.is_empty() {
             return;
         }
