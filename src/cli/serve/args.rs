@@ -5,7 +5,7 @@ use crate::config_file::namespaces::WantedCopies;
 use crate::options::{self, OptionSources};
 use crate::values::rate;
 use clap::{ArgAction, Args, Command, FromArgMatches, ValueEnum};
-use ringcached_gossip::Seed;
+use ringcached_gossip::{GossipConfig, Seed};
 use ringcached_node::{
     Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit,
 };
@@ -250,9 +250,9 @@ pub(crate) struct ClusterArgs {
     pub(super) grace: Duration,
 
     /// How long a request may wait for other nodes, from 50ms to 1m. After that, a read misses and a
-    /// write fails. Set it below your clients' timeout
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = deadline, help_heading = ADVANCED)]
-    pub(super) deadline: Duration,
+    /// write fails. Set it below your clients' timeout [default: 5s, or 15s with --profile wan]
+    #[arg(long, value_name = "TIME", value_parser = deadline, help_heading = ADVANCED)]
+    pub(super) deadline: Option<Duration>,
 
     /// The kind of network, which sets how quickly failures are detected; should be the same on all
     /// nodes
@@ -356,6 +356,24 @@ pub(crate) enum ProfileName {
     Lan,
     /// Nodes in several data centers
     Wan,
+}
+
+impl ProfileName {
+    pub(super) fn gossip(self) -> GossipConfig {
+        match self {
+            Self::Local => GossipConfig::local(),
+            Self::Lan => GossipConfig::lan(),
+            Self::Wan => GossipConfig::wan(),
+        }
+    }
+
+    /// The default deadline. A stalled node is replaced within it, so the writes that wait for that succeed.
+    pub(super) fn deadline(self) -> Duration {
+        match self {
+            Self::Local | Self::Lan => Duration::from_secs(5),
+            Self::Wan => Duration::from_secs(15),
+        }
+    }
 }
 
 /// An address to listen on, or `off`.
@@ -496,6 +514,14 @@ impl ServeArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_deadline_outlasts_a_stalled_node() {
+        for profile in ProfileName::value_variants() {
+            // A lease lasts up to a quarter longer than the detection.
+            assert!(profile.deadline() >= profile.gossip().detection_time() * 5 / 4, "{profile:?}");
+        }
+    }
 
     #[test]
     fn plain_memory_is_megabytes() {

@@ -1,9 +1,9 @@
 //! Converts the cluster flags to a cluster configuration.
 
-use super::args::{CaModeName, ClusterArgs, ListenOrOff, ProfileName, ServeArgs};
+use super::args::{CaModeName, ClusterArgs, ListenOrOff, ServeArgs};
 use crate::secret_source::SECRET_VARIABLE;
 use ringcached_credentials::Keyring;
-use ringcached_gossip::{GossipConfig, Seed};
+use ringcached_gossip::Seed;
 use ringcached_links::{CaMode, PeerCertificates, PeerFiles};
 use ringcached_node::ClusterConfig;
 use ringcached_ring::NODES_MAX;
@@ -100,11 +100,7 @@ pub(super) fn config(
         bootstrap: told.bootstrap,
         copies,
         grace: told.grace,
-        gossip: match told.profile {
-            ProfileName::Local => GossipConfig::local(),
-            ProfileName::Lan => GossipConfig::lan(),
-            ProfileName::Wan => GossipConfig::wan(),
-        },
+        gossip: told.profile.gossip(),
     })))
 }
 

@@ -227,7 +227,8 @@ fn settings(
         evict: !args.disable_evictions,
         shutdown_enabled: args.enable_shutdown,
         strict_quorum: args.cluster.strict_quorum,
-        deadline_ms: args.cluster.deadline.as_millis() as u64,
+        deadline_ms: args.cluster.deadline.unwrap_or(args.cluster.profile.deadline()).as_millis()
+            as u64,
         discovery: args.cluster.discovery,
         read_from: match args.cluster.read_from {
             ReadFromName::Primary => ReadFrom::Primary,
