@@ -1,6 +1,6 @@
 //! Stores the copies that other nodes send, for a write or in a slot sync.
 
-use super::disk_waits::DiskWaits;
+use super::disk_waits::{DiskTurn, DiskWaits};
 use crate::flushes::Flushes;
 use crate::worker::Worker;
 use crate::worker::executor::Executor;
@@ -56,7 +56,7 @@ impl CopyReceiver {
         let pace = if message.is_transfer { WritePace::Background } else { WritePace::Client };
         let lengths = message.items.iter().filter_map(|item| Some(item.body?.value.len()));
         let wait = FlashWait::for_backlog(&self.worker, pace, || lengths.max().unwrap_or(0));
-        if wait.is_none_or(|wait| disk_waits.add(&self.worker, link, answer, wait).is_some()) {
+        if let DiskTurn::Now(_) = disk_waits.admit(&self.worker, link, answer, wait) {
             respond(link, answer);
         }
     }

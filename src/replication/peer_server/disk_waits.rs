@@ -26,6 +26,14 @@ impl DiskWait {
     }
 }
 
+/// What has become of a message that may have to wait for the disk.
+pub(super) enum DiskTurn {
+    /// There is no need or no room to wait. It has what was loaded by now.
+    Now(Option<Box<FlashWait>>),
+    /// It is kept until the wait is over.
+    Later,
+}
+
 /// The waiting messages of one lane. Each wait ends within two seconds.
 pub(super) struct DiskWaits {
     jobs: Jobs<DiskWait>,
@@ -37,26 +45,37 @@ impl DiskWaits {
         Self { jobs: Jobs::new(notify), bytes: 0 }
     }
 
-    /// Keeps a message until the wait is over. Gives the wait back if there is no need or no room for that.
+    /// Keeps a message for later, if it has anything to wait for.
+    #[inline]
+    pub(super) fn admit(
+        &mut self,
+        worker: &Worker,
+        link: &Arc<Link>,
+        message: &Message<'_>,
+        wait: Option<Box<FlashWait>>,
+    ) -> DiskTurn {
+        wait.map_or(DiskTurn::Now(None), |wait| self.add(worker, link, message, wait))
+    }
+
     #[inline(never)]
-    pub(super) fn add(
+    fn add(
         &mut self,
         worker: &Worker,
         link: &Arc<Link>,
         message: &Message<'_>,
         wait: Box<FlashWait>,
-    ) -> Option<Box<FlashWait>> {
+    ) -> DiskTurn {
         if self.jobs.is_empty() {
             self.jobs.clear_woken();
         }
         if self.bytes >= WAITING_BYTES_MAX || wait.is_over(worker, &self.jobs.next_waker()) {
-            return Some(wait);
+            return DiskTurn::Now(Some(wait));
         }
         let mut frame = Vec::new();
         message.encode(&mut frame);
         self.bytes += frame.len() + BESIDE_FRAME_BYTES;
         self.jobs.add(DiskWait { link: Arc::clone(link), wait, frame });
-        None
+        DiskTurn::Later
     }
 
     #[inline]

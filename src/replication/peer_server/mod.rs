@@ -10,7 +10,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::flushes::Flushes;
 use crate::namespaces::Namespaces;
 use crate::peer_server::copies::CopyReceiver;
-use crate::peer_server::disk_waits::DiskWaits;
+use crate::peer_server::disk_waits::{DiskTurn, DiskWaits};
 use crate::peer_server::jobs::NotifyLane;
 use crate::peer_server::requests::RequestServer;
 use crate::repair::Repairs;
@@ -128,10 +128,10 @@ impl PeerServer {
         match message {
             Message::Execute(requests) => {
                 let wait = self.requests.prepare(link, requests);
-                let loaded =
-                    wait.map(|wait| self.disk_waits.add(&self.worker, link, message, wait));
-                if !matches!(loaded, Some(None)) {
-                    self.requests.execute(link, requests, loaded.flatten().as_deref(), now);
+                if let DiskTurn::Now(loaded) =
+                    self.disk_waits.admit(&self.worker, link, message, wait)
+                {
+                    self.requests.execute(link, requests, loaded.as_deref(), now);
                 }
             }
             Message::Replicate(copies) => {
