@@ -246,8 +246,8 @@ impl Knowledge {
         self.rings().is_none_or(|rings| rings.is_majority(is_seen))
     }
 
-    /// Whether at least half of the owners are silent, so that it may be this node that is cut off.
-    pub(crate) fn has_lost_half(&self) -> bool {
+    /// Whether it may be this node that is cut off, because at least half of the owners are silent.
+    pub(crate) fn may_be_cut_off(&self) -> bool {
         let owners = self.rings().map_or(&[][..], RingState::read_nodes);
         let is_silent =
             |node| self.situation(false).is_silent(node, self.detection_time, self.clock.now());

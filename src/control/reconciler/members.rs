@@ -91,7 +91,7 @@ impl Reconciler {
         }
         for (node, cause) in lost {
             let may_still_run = !matches!(cause, Cause::Itself | Cause::ProcessEnded);
-            if may_still_run && self.known.has_lost_half() {
+            if may_still_run && self.known.may_be_cut_off() {
                 // Many have come from the other side, which retries them. If both sides journaled
                 // their keys, they would miss after the heal.
                 ringcached_replication::fail_waiting_writes(&self.peers, node);
