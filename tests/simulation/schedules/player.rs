@@ -4,6 +4,7 @@ use super::ledger::{CHANGED_KEYS, Ledger, copies_of, side_of};
 use super::one_shots::OneShots;
 use super::schedule::{Event, Outage, Schedule, What};
 use crate::harness::client::{BatchResult, Client};
+use crate::harness::disk::DiskQuality;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::World;
@@ -228,6 +229,16 @@ impl<'a> Player<'a> {
         }
     }
 
+    /// Whether an answer only says that the fate of a write is unknown, in an outage among faulty disks.
+    /// Those lose items moments after their write, so the next primary can't rule out that it has had this one.
+    fn may_have_forgotten(&self, answer: &str) -> bool {
+        let is_outage = |event: &&Event| matches!(event.what, What::Outage(..));
+        let mut errors = answer.lines().filter(|line| line.contains("ERROR"));
+        self.schedule.plan.disks == Some(DiskQuality::Faulty)
+            && self.recent_events.iter().any(is_outage)
+            && errors.all(|line| line == "SERVER_ERROR write not acknowledged")
+    }
+
     fn begin(&mut self, event: &'a Event) {
         self.recent_events.push(event);
         self.was_gentle &= self.is_gentle();
@@ -352,6 +363,7 @@ impl<'a> Player<'a> {
             && self.schedule.plan.deadline_ms == Plan::DEFAULT.deadline_ms
             && self.is_gentle()
             && !self.recent_events.iter().any(is_victim)
+            && !self.may_have_forgotten(answer)
         {
             self.errors.insert(format!("{purpose:?} {number}: {answer:?}"));
         }
