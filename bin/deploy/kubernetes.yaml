@@ -154,9 +154,9 @@ spec:
           resources:
             requests:
               cpu: 500m
-              memory: 1500Mi
+              memory: 1564Mi
             limits:
-              memory: 1500Mi
+              memory: 1564Mi
           # A node that is waiting for its peers is alive but not ready, so this probe uses /livez.
           startupProbe:
             httpGet:

@@ -142,9 +142,9 @@ pod:
     assert_eq!(large["containers"][0]["startupProbe"]["failureThreshold"].as_i64(), Some(13_167));
 
     for (values, limit) in [
-        ("replicas=6", "1500Mi"),
-        ("maxReplicas=3", "1464Mi"),
-        ("replicas=10,options.threads=8,options.connections=4096", "1784Mi"),
+        ("replicas=6", "1564Mi"),
+        ("maxReplicas=3", "1528Mi"),
+        ("replicas=10,options.threads=8,options.connections=4096", "1912Mi"),
     ] {
         let pod = render(&["--set", values]);
         assert_eq!(pod["containers"][0]["resources"]["limits"]["memory"].as_str(), Some(limit));

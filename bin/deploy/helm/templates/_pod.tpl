@@ -63,7 +63,7 @@ topologySpreadConstraints:
 {{- /* The formula in docs/sizing.md, with the node's own defaults. */}}
 {{- define "memory-limit" -}}
 {{- $links := sub (max .Values.replicas .Values.maxReplicas) 1 }}
-{{- $threads := mul (.Values.options.threads | default 4) (add 8 (mul 3 $links)) }}
+{{- $threads := mul (.Values.options.threads | default 4) (add 24 (mul 3 $links)) }}
 {{- $connections := div (.Values.options.connections | default 1024) 32 }}
 {{- $flash := ternary (div .Values.memory 4 | max 16 | min 256 | add 40) 0 .Values.flash.enabled }}
 {{- add (div (mul 5 .Values.memory) 4) 96 $threads $connections $flash }}Mi
