@@ -153,7 +153,8 @@ def draw(recording):
             escape(line.text),
         )
         return (
-            f'<text x="{MARGIN}" y="{MARGIN + (line.row + 0.75) * LINE_HEIGHT:.0f}" opacity="{values[-1]}">{coloured}'
+            f'<text x="{MARGIN}" y="{MARGIN + (line.row + 0.75) * LINE_HEIGHT:.0f}" opacity="{values[-1]}" '
+            f'xml:space="preserve">{coloured}'
             f'<animate attributeName="opacity" calcMode="discrete" values="{values}" keyTimes="{key_times}" '
             f'dur="{duration_s:.1f}s" repeatCount="indefinite"/></text>'
         )
@@ -161,7 +162,7 @@ def draw(recording):
     return "\n".join(
         [
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" '
-            'xml:space="preserve" role="img" fill="#e6edf3" '
+            'role="img" fill="#e6edf3" '
             'font-size="14" font-family="ui-monospace, Menlo, Consolas, DejaVu Sans Mono, monospace">',
             "<title>ringcached demo: one of three nodes is killed and replaced, and no read misses</title>",
             '<rect width="100%" height="100%" rx="8" fill="#161b22"/>',
