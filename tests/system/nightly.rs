@@ -23,10 +23,10 @@ fn started(arguments: &[&str]) -> Vec<String> {
 #[test]
 fn only_the_chosen_steps_run_after_their_preparations() {
     assert_eq!(
-        started(&["simulation", "full*", "*l suite"]),
-        ["install", "full suite", "simulation"]
+        started(&["random schedules", "full*", "*assertions"]),
+        ["install", "full suite with assertions", "random schedules"]
     );
-    assert!(started(&["soak"]).iter().any(|name| name == "release"));
+    assert!(started(&["soak*"]).iter().any(|name| name == "release"));
 }
 
 #[test]
@@ -41,5 +41,5 @@ fn all_listed_steps_run_by_default() {
 
 #[test]
 fn an_unknown_name_fails_before_anything_runs() {
-    assert_eq!(dry_run(&["simulation", "saok"]), (Some(2), String::new()));
+    assert_eq!(dry_run(&["semver", "saok"]), (Some(2), String::new()));
 }
