@@ -25,7 +25,7 @@ import measure
 from harness import Failed, network, note, script, table
 from measure import IDLE_AFTER_S, packets_sent
 from scale_out import CONNECTIONS, DATA, LOAD, argument_parser
-from sides import Testbed, sharded_ringcached, start_cluster
+from sides import Testbed, ringcached_for_any_client, start_cluster
 
 IDLE_S = 5
 TRACEPOINTS = {
@@ -146,7 +146,7 @@ def count(options, hosts):
         nodes = start_cluster(testbed, "--read-from=primary", shards=len(hosts)).nodes
         rows += one_kind(options, nodes, "forwarded get", FORWARDED_GET)
     with new_testbed() as testbed:
-        side = sharded_ringcached(testbed, len(hosts))
+        side = ringcached_for_any_client(testbed, len(hosts))
         nodes = [server.process for server in side.servers]
         idle = idle_row(nodes)
         rows += one_kind(options, nodes, "mirrored get", MIRRORED_GET)

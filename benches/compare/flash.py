@@ -161,7 +161,7 @@ def main():
         rows,
     )
     print(table, flush=True)
-    rest = f"{zipf_sentence(options)}\n\n{measure.conditions(rivals)}"
+    rest = f"{zipf_sentence(options)}\n\n{measure.conditions(options.ringcached, rivals)}"
     print(f"\n{rest}")
     if options.write:
         measure.replace_figures(ROOT / "docs/sizing.md", "flash.py", f"{table}\n\n{rest}")

@@ -1,5 +1,6 @@
 """Running `ringcached-bench load`, and reporting what was measured and where."""
 
+import hashlib
 import json
 import os
 import platform
@@ -12,7 +13,7 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import Failed, docs, note
+from harness import ROOT, Failed, docs, note
 from harness.script import built_program, machine, markdown_table
 
 MIB = 1 << 20
@@ -96,11 +97,23 @@ def replace_figures(page, script, figures):
     docs.replace_figures(page, f"benches/compare/{script}", figures)
 
 
-def conditions(rivals):
+def conditions(program, rivals):
     """The sentence below published figures."""
     names = ", ".join(f"{rival.name} {version(rival.program)}" for rival in rivals)
     against = f" against {' and '.join(names.rsplit(', ', 1))}" if names else ""
-    return f"Measured on {time.strftime('%Y-%m-%d')}{against}, on {machine()}."
+    return (
+        f"Measured on {time.strftime('%Y-%m-%d')} with {build(program)}{against}, on {machine()}."
+    )
+
+
+def build(program):
+    """Says whether a program is the one that `bin/package --train` has made last."""
+    sums = ROOT / "target/package/SHA256SUMS"
+    listed = sums.read_text() if sums.exists() else ""
+    digest = hashlib.sha256(program.read_bytes()).hexdigest()
+    is_packaged = f"{digest}  ringcached\n" in listed and ".profdata\n" in listed
+    kind = "the profile-guided package" if is_packaged else "a plain release build"
+    return f"{kind} of ringcached {version(program)}"
 
 
 def require_current(rivals):

@@ -1,4 +1,4 @@
-"""The comparison in the README: what a request costs in server CPU time, under real conditions.
+"""What a request costs in server CPU time, under real conditions.
 
 Each server has one worker thread and a host of its own, with packets of 1,500 bytes. Its memory is
 full and evicting, items have a TTL, and keys follow a Zipf distribution.
@@ -6,10 +6,9 @@ full and evicting, items have a TTL, and keys follow a Zipf distribution.
 
 import dataclasses
 
-import bar_chart
-from harness import ROOT, network
+from harness import network
 from harness.script import markdown_table
-from measure import MIB, conditions, replace_figures, spread
+from measure import MIB, spread
 from rounds import CPU, Contender, Data, Row, Suite
 from sides import (
     SHARDS,
@@ -17,8 +16,8 @@ from sides import (
     Redis,
     Ringcached,
     Valkey,
+    ringcached_for_any_client,
     sharded_memcached,
-    sharded_ringcached,
 )
 
 RIVALS = [Memcached, Valkey, Redis]
@@ -28,7 +27,6 @@ SMALL_BYTES = 100
 KEYS_PER_FITTING_KEY = 1.5
 # No server stores an item with less than this beside its key and value.
 OVERHEAD_BYTES_MIN = 40
-COLOURS = {Ringcached: "#2563eb", Memcached: "#7b8794", Valkey: "#b7a6e0", Redis: "#e8a09a"}
 
 
 def overflowing(value_bytes, memory_mb, pipeline):
@@ -48,7 +46,7 @@ LARGE = overflowing(100_000, memory_mb=256, pipeline=1)
 HUGE = overflowing(1_000_000, memory_mb=256, pipeline=1)
 LOAD = "--ttl 1h --dist zipf:0.99 --threads 1 --timeout 20s"
 
-SERVERS = [Contender(kind.name, kind.alone) for kind in COLOURS]
+SERVERS = [Contender(kind.name, kind.alone) for kind in (Ringcached, *RIVALS)]
 ONE_SERVER = Suite(
     "One server",
     [
@@ -62,7 +60,7 @@ ONE_SERVER = Suite(
     warms_up=False,
 )
 CLUSTERS = [
-    Contender(Ringcached.name, sharded_ringcached),
+    Contender(Ringcached.name, ringcached_for_any_client),
     Contender(Memcached.name, sharded_memcached),
 ]
 THREE_SERVERS = Suite(
@@ -89,40 +87,9 @@ def compare(options):
 
     single = measure(ONE_SERVER, quick_data=SMALL)
     cluster = measure(THREE_SERVERS, quick_data=MEDIUM)
-    summary = f"{single_summary(single)}\n\n{cluster_summary(cluster)}"
-    print(f"\n{summary}")
-    if options.write:
-        replace_figures(ROOT / "README.md", "servers.py", f"{summary}\n\n{conditions(RIVALS)}")
-        (ROOT / "docs/pictures/comparison.svg").write_text(chart(single, cluster))
-    return f"{details('One node', single)}\n\n{details('Three nodes', cluster)}"
-
-
-def cpu_cells(outcome):
-    times_us = outcome.medians(CPU).values()
-    return [outcome.row.name, *(f"{us:,.{1 if us < 100 else 0}f} µs" for us in times_us)]
-
-
-def single_summary(outcomes):
-    sizes = outcomes[0].bytes_per_item
-    memory = [
-        f"memory per item, {KEY_BYTES + SMALL_BYTES} B of key and value",
-        *(f"{size:.0f} B" for size in sizes.values()),
-    ]
-    return markdown_table(
-        ["One server: CPU per request", *sizes], [*map(cpu_cells, outcomes), memory]
-    )
-
-
-def cluster_summary(outcomes):
-    columns = [
-        "Three servers: CPU per request",
-        "ringcached, two copies",
-        "sharded memcached",
-        "ratio in a round (range)",
-    ]
-    return markdown_table(
-        columns, [[*cpu_cells(outcome), spread(outcome.ratios(CPU), 1)] for outcome in outcomes]
-    )
+    sizes = ", ".join(f"{size:.0f} B in {name}" for name, size in single[0].bytes_per_item.items())
+    memory = f"An item with {KEY_BYTES + SMALL_BYTES} B of key and value takes {sizes}."
+    return f"{details('One node', single)}\n\n{details('Three nodes', cluster)}\n\n{memory}"
 
 
 def details(title, outcomes):
@@ -135,25 +102,4 @@ def details(title, outcomes):
 
     return markdown_table(
         [title, *(f"CPU vs. {peer}" for peer in peers), "hit ratios, %"], map(cells, outcomes)
-    )
-
-
-def chart(single, cluster):
-    def bars(outcome):
-        # From the same medians as the README's tables, so that the chart never contradicts them.
-        cpu_us = outcome.medians(CPU)
-        return {name: us / cpu_us[Memcached.name] for name, us in cpu_us.items()}
-
-    def panel(title, outcomes):
-        return bar_chart.Panel(title, {outcome.row.name: bars(outcome) for outcome in outcomes})
-
-    return bar_chart.draw(
-        "Server CPU time per request, relative to memcached",
-        "Shorter is better. Full memory, skewed keys, 90 % reads, packets of 1,500 bytes. "
-        "The two panels have different scales.",
-        {kind.name: colour for kind, colour in COLOURS.items()},
-        [
-            panel("One server", single),
-            panel("Three servers (ringcached keeps two copies)", cluster),
-        ],
     )

@@ -4,25 +4,24 @@
     benches/compare/scale_out.py --write   # updates the README and the docs
     benches/compare/scale_out.py --quick   # only to see that everything works
 
-Each node is a host with packets of 1,500 bytes, and brings 32 connections with 100,000 keys of their
-own. Memory is full, keys follow a Zipf distribution, a tenth of the requests are writes, and so is
-the request after a miss. Nothing is pipelined. On each host, the sides run:
+Each node is a host with packets of 1,500 bytes, and brings 32 connections and 100,000 keys. Memory
+is full, keys follow a Zipf distribution, a tenth of the requests are writes, and so is the request
+after a miss. Nothing is pipelined. On each host, the sides run:
 
-ringcached         One node. Its clients don't know the ring.
-sharded memcached  One server. Its clients go straight to the right one.
-Valkey Cluster     A primary, and the replica of another. Its clients go straight to the primary.
-twemproxy          A memcached, and a proxy in front of all of them.
+ringcached with its proxy     One node, and a proxy for that host's clients.
+ringcached without a proxy    One node, which its clients ask for all keys.
+sharded memcached             One server. Its clients go straight to the right one.
+memcached with twemproxy      A memcached, and a proxy in front of all of them.
+Valkey Cluster                A primary, and the replica of another. Its clients go straight to the primary.
 
 The sides take turns, and ratios are computed within a round. Needs root or user namespaces.
 """
 
 import dataclasses
 import itertools
-import statistics
-import time
 from functools import partial
 
-import line_chart
+import chart
 import measure
 import sides
 from harness import ROOT, network, script
@@ -30,15 +29,16 @@ from harness.script import markdown_table
 from measure import spread
 from rounds import CPU, Contender, Data, Row, Suite
 
-OURS = "ringcached"
+OURS = "ringcached with its proxy"
 BASELINE = "sharded memcached"
 SIDES = {
-    OURS: sides.sharded_ringcached,
+    OURS: sides.ringcached_behind_proxies,
+    "ringcached without a proxy": sides.ringcached_for_any_client,
     BASELINE: sides.sharded_memcached,
+    "memcached with twemproxy": sides.sharded_proxies,
     "Valkey Cluster": sides.sharded_valkey,
-    "twemproxy": sides.sharded_proxies,
 }
-COLOURS = dict(zip(SIDES, ["#2563eb", "#7b8794", "#b7a6e0", "#e0a030"], strict=True))
+COLOURS = dict(zip(SIDES, ["#1d4ed8", "#0891b2", "#616e7c", "#b7791f", "#8b5cf6"], strict=True))
 RIVALS = [sides.Memcached, sides.Valkey, sides.Twemproxy]
 # Of both ringcached and memcached.
 DEFAULT_THREADS = 4
@@ -77,71 +77,32 @@ def over_baseline(outcome, name):
     return [run[CPU] / baseline[CPU] for run, baseline in rounds]
 
 
-def summary(outcomes):
-    names = [name for name in SIDES if name != BASELINE]
-    rows = [
-        [
-            f"{size} node{'s' if size > 1 else ''}",
-            *(spread(over_baseline(outcome, name), 1) for name in names),
-        ]
-        for size, outcome in outcomes.items()
-    ]
-    return markdown_table([f"CPU per request vs. {BASELINE} (range)", *names], rows)
-
-
 def details(outcomes):
-    _, *rivals = SIDES
-    rows = [
-        [
-            size,
-            *(spread(outcome.ratios(CPU, rival)) for rival in rivals),
-            " / ".join(f"{us:.0f}" for us in outcome.medians(CPU).values()),
-            " / ".join(f"{100 * hits:.0f}" for hits in outcome.medians("hit_ratio").values()),
+    names = [name for name in SIDES if name != BASELINE]
+
+    def cells(outcome):
+        hit_ratios = outcome.medians("hit_ratio").values()
+        return [
+            f"{outcome.medians(CPU)[BASELINE]:.0f} µs",
+            *(spread(over_baseline(outcome, name), 1) for name in names),
+            f"{100 * min(hit_ratios):.0f} to {100 * max(hit_ratios):.0f}%",
         ]
-        for size, outcome in outcomes.items()
-    ]
-    return markdown_table(
-        ["Nodes", *(f"CPU vs. {rival}" for rival in rivals), "CPU, µs", "hit ratios, %"], rows
-    )
+
+    rows = [[size, *cells(outcome)] for size, outcome in outcomes.items()]
+    return markdown_table(["Hosts", BASELINE, *names, "hit ratios"], rows)
 
 
-def worth(outcomes):
-    rows = [
-        [
-            size,
-            f"{size / min(size, 2):g} × `-m`",
-            f"{statistics.median(outcome.ratios(CPU)):.1f}",
-            spread([size / ratio for ratio in outcome.ratios(CPU)], 1),
-        ]
-        for size, outcome in outcomes.items()
-    ]
-    columns = [
-        "Nodes",
-        "Room for data",
-        "CPU per request vs. memcached",
-        "Throughput, in memcached servers (range)",
-    ]
-    return markdown_table(columns, rows)
-
-
-def chart(outcomes):
-    return line_chart.draw(
-        f"Server CPU time per request, relative to {BASELINE}",
-        "Lower is better. Full memory, skewed keys, 90 % reads, no pipelining. The bands show the range of the rounds.",
+def draw(outcomes):
+    return chart.draw(
+        f"CPU time per request, relative to {BASELINE}",
+        "Lower is better. Servers and proxies together, with full memory, skewed keys and 90% reads. "
+        "The bands show the range of five rounds.",
         COLOURS,
-        "Nodes",
+        "Hosts",
         {
             name: {size: over_baseline(outcome, name) for size, outcome in outcomes.items()}
             for name in SIDES
         },
-    )
-
-
-def conditions(options):
-    *others, last = (f"{kind.name} {measure.version(kind.program)}" for kind in RIVALS)
-    return (
-        f"Measured on {time.strftime('%Y-%m-%d')} with `-t {options.threads}` against {', '.join(others)} and {last}. "
-        f"All servers and clients shared {measure.machine()}."
     )
 
 
@@ -199,17 +160,12 @@ def main():
     network.isolate()
     hosts = network.create_hosts(max(options.sizes))
     outcomes = {size: compare(options, hosts[:size]) for size in options.sizes}
-    picture = chart(outcomes)
-    image = f"![Line chart of server CPU time per request as a cluster grows, relative to {BASELINE}]({PICTURE})"
-    pages = {
-        "README.md": f"{image}\n\n{summary(outcomes)}",
-        "docs/benchmarks.md": details(outcomes),
-        "docs/sizing.md": worth(outcomes),
-    }
-    footer = conditions(options)
-    print(*pages.values(), footer, sep="\n\n")
+    image = f"![Line chart of CPU time per request as a cluster grows, relative to {BASELINE}]({PICTURE})"
+    pages = {"README.md": image, "docs/benchmarks.md": details(outcomes)}
+    footer = measure.conditions(options.ringcached, RIVALS)
+    print(details(outcomes), footer, sep="\n\n")
     if options.write:
-        (ROOT / PICTURE).write_text(picture)
+        (ROOT / PICTURE).write_text(draw(outcomes))
         for page, figures in pages.items():
             measure.replace_figures(ROOT / page, "scale_out.py", f"{figures}\n\n{footer}")
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
 """Compares ringcached with other servers, under the same load from `ringcached-bench load`.
 
-    benches/compare/servers.py --write   # updates the README and docs/benchmarks.md
+    benches/compare/servers.py --write   # updates docs/benchmarks.md
     benches/compare/servers.py --quick   # only to see that everything works
 
 overview    One node against memcached, Valkey and Redis, and three against sharded memcached, with
             full memory and packets of 1,500 bytes. Needs root or user namespaces.
 cpu         One node against memcached, Valkey and Redis: CPU time, throughput and latency.
-cluster     Three nodes against Redis Cluster, and against twemproxy in front of memcached.
+cluster     Three nodes against a Redis Cluster that waits for its replicas.
 forwarding  The latency of a forwarded read against a local one.
 memory      The overhead per item, in a server with room to spare.
 hits        The hit ratio at equal RSS, with ten times more keys than fit.
@@ -28,7 +28,7 @@ import memory
 import overview
 import speed
 from harness import ROOT, network, script
-from sides import Memcached, Redis, Twemproxy, Valkey
+from sides import Memcached, Redis, Valkey
 
 
 class Comparison(NamedTuple):
@@ -41,8 +41,8 @@ class Comparison(NamedTuple):
 COMPARISONS = {
     "overview": Comparison(overview.compare, overview.RIVALS),
     "cpu": Comparison(speed.compare_servers, [Memcached, Valkey, Redis]),
-    "cluster": Comparison(speed.compare_clusters, [Memcached, Redis, Twemproxy]),
-    "forwarding": Comparison(speed.compare_forwarding, []),
+    "cluster": Comparison(speed.compare_clusters, [Redis]),
+    "forwarding": Comparison(speed.compare_forwarding, [], is_published=False),
     "memory": Comparison(memory.compare_overhead, [Memcached, Valkey, Redis]),
     "hits": Comparison(memory.compare_hits, [Memcached, Valkey, Redis]),
     "fill": Comparison(memory.compare_fill, [Memcached], is_published=False),
@@ -75,9 +75,7 @@ def arguments():
     purpose.add_argument(
         "--quick", action="store_true", help="one short round; the numbers are not reliable"
     )
-    purpose.add_argument(
-        "--write", action="store_true", help="put the results into the README and the docs"
-    )
+    purpose.add_argument("--write", action="store_true", help="put the results into the docs")
     options = parser.parse_args()
     options.load = options.load or measure.load_generator(options.ringcached)
     options.rounds = options.rounds or (1 if options.quick else 5)
@@ -98,7 +96,7 @@ def main():
     measure.print_conditions(options.ringcached, *programs)
     for name in options.only:
         comparison = COMPARISONS[name]
-        text = f"{comparison.run(options)}\n\n{measure.conditions(comparison.rivals)}"
+        text = f"{comparison.run(options)}\n\n{measure.conditions(options.ringcached, comparison.rivals)}"
         print(f"\n{text}", flush=True)
         if options.write and comparison.is_published:
             measure.replace_figures(ROOT / "docs/benchmarks.md", f"servers.py --only {name}", text)

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
 
-from harness import Client, Cluster, Failed, Node, Process, note
+from harness import Client, Cluster, Failed, Node, Process, Proxy, note
 from harness.network import reserve_host
 from harness.process import output
 from measure import MIB, append_json, run_load
@@ -89,6 +89,30 @@ class Ringcached(Server):
         )
         node.wait_until_serving()
         return cls(node, node.address)
+
+
+class RingcachedProxy(Server):
+    name = "ringcached proxy"
+
+    @classmethod
+    def start(cls, testbed, cluster):
+        host = testbed.new_host()
+        # It waits as long as twemproxy does, because all hosts share one machine.
+        flags = [f"--server={cluster.nodes[0].address}", "--deadline=5s"]
+        proxy = testbed.enter_context(
+            Proxy(
+                testbed.options.ringcached,
+                *flags,
+                f"--listen={host.ip}",
+                "--allow-anyone",
+                name="proxy",
+                folder=testbed.new_folder(),
+                port=host.client_port,
+                host=host,
+            )
+        )
+        proxy.wait_until_current(len(cluster.nodes))
+        return cls(proxy, proxy.address)
 
 
 class Memcached(Server):
@@ -262,7 +286,7 @@ class ShardedSide(Side):
         entries = self._entries()
 
         def send(shard):
-            return self._send_to(entries[shard], [*load, f"--key-prefix {shard}:"], limits)
+            return self._send_to(entries[shard], self._load_of(shard, load), limits)
 
         before_s = self._cpu_s()
         with ThreadPoolExecutor(len(entries)) as pool:
@@ -275,6 +299,9 @@ class ShardedSide(Side):
             "hit_ratio": statistics.mean(run["hit_ratio"] or 0 for run in runs),
         }
 
+    def _load_of(self, shard, load):
+        return [*load, f"--key-prefix {shard}:"]
+
     def _entries(self):
         return self.servers
 
@@ -282,19 +309,29 @@ class ShardedSide(Side):
         return sum(server.process.cpu_s() for server in self.servers)
 
 
-class ProxiedSide(ShardedSide):
-    """The load goes to `proxies`, whose CPU time counts too."""
+class SharingSide(ShardedSide):
+    """Its clients all use the same keys, of which there are as many as in a `ShardedSide`.
 
-    def __init__(self, testbed, name, servers, proxies):
-        super().__init__(testbed, name, servers)
+    If there are `proxies`, the load goes to those, and their CPU time counts too.
+    """
+
+    def __init__(self, testbed, name, servers, *, proxies=(), cluster=None):
+        super().__init__(testbed, name, servers, cluster=cluster)
         self._proxies = proxies
 
     def is_full(self):
         # Ketama is so uneven that a server may have room while the others evict.
         return any(server.evictions() for server in self.servers)
 
+    def _load_of(self, shard, load):
+        line = times(" ".join(load), len(self.servers), "keys")
+        seed = int(re.findall(r"--seed (\d+)", f"--seed 0 {line}")[-1])
+        # One client is enough to store all keys.
+        line = line.replace("--preload", "") if shard else line
+        return [line, f"--seed {seed * len(self.servers) + shard}"]
+
     def _entries(self):
-        return self._proxies
+        return self._proxies or self.servers
 
     def _cpu_s(self):
         return super()._cpu_s() + sum(proxy.process.cpu_s() for proxy in self._proxies)
@@ -314,12 +351,15 @@ class SlottedSide(Side):
         return all(server.evictions() for server in self._primaries)
 
     def _send(self, load, limits):
-        for_all = re.sub(
-            r"(--(?:keys|connections|threads|requests)) (\d+)",
-            lambda found: f"{found[1]} {int(found[2]) * len(self._primaries)}",
-            " ".join(load),
-        )
+        counts = ("keys", "connections", "threads", "requests")
+        for_all = times(" ".join(load), len(self._primaries), *counts)
         return super()._send([for_all, "--ring=primary"], limits)
+
+
+def times(load, factor, *options):
+    """Multiplies the numbers of these options in a load."""
+    pattern = rf"(--(?:{'|'.join(options)})) (\d+)"
+    return re.sub(pattern, lambda found: f"{found[1]} {int(found[2]) * factor}", load)
 
 
 def ringcached_cluster(testbed, flags=()):
@@ -333,26 +373,29 @@ def ringcached_cluster(testbed, flags=()):
     )
 
 
-def sharded_ringcached(testbed, shards=SHARDS):
-    """The nodes get twice the memory, so that two copies leave them room for the same data."""
-    cluster = start_cluster(testbed, "-m", min(shards, 2) * testbed.memory_mb, shards=shards)
-    return ShardedSide(testbed, Ringcached.name, servers_of(cluster), cluster=cluster)
+def ringcached_for_any_client(testbed, shards=SHARDS):
+    """Each client asks one node for all keys."""
+    cluster = start_cluster_with_room(testbed, shards)
+    return SharingSide(testbed, Ringcached.name, servers_of(cluster), cluster=cluster)
+
+
+def ringcached_behind_proxies(testbed, shards):
+    cluster = start_cluster_with_room(testbed, shards)
+    proxies = [RingcachedProxy.start(testbed, cluster) for _ in range(shards)]
+    return SharingSide(
+        testbed, RingcachedProxy.name, servers_of(cluster), proxies=proxies, cluster=cluster
+    )
 
 
 def sharded_memcached(testbed, shards=SHARDS):
     return ShardedSide(testbed, Memcached.name, [Memcached.start(testbed) for _ in range(shards)])
 
 
-def proxied_memcached(testbed):
-    backends = [Memcached.start(testbed) for _ in range(SHARDS)]
-    return Side(testbed, Twemproxy.name, [Twemproxy.start(testbed, backends), *backends])
-
-
 def sharded_proxies(testbed, shards):
     """As many proxies as servers, because a proxy has only one thread."""
     backends = [Memcached.start(testbed) for _ in range(shards)]
     proxies = [Twemproxy.start(testbed, backends) for _ in range(shards)]
-    return ProxiedSide(testbed, Twemproxy.name, backends, proxies)
+    return SharingSide(testbed, Twemproxy.name, backends, proxies=proxies)
 
 
 def redis_cluster(testbed):
@@ -400,6 +443,11 @@ def start_cluster(testbed, *flags, shards=SHARDS):
         cluster.add(host=testbed.new_host())
     cluster.wait_until_settled()
     return cluster
+
+
+def start_cluster_with_room(testbed, shards):
+    """The nodes get twice the memory, so that two copies leave them room for the same data."""
+    return start_cluster(testbed, "-m", min(shards, 2) * testbed.memory_mb, shards=shards)
 
 
 def servers_of(cluster):

@@ -9,7 +9,6 @@ from sides import (
     Redis,
     Ringcached,
     Valkey,
-    proxied_memcached,
     redis_cluster,
     ringcached_cluster,
 )
@@ -40,27 +39,16 @@ ONE_CORE = Suite(
     server_cores=(0,),
     load_cores=(1,),
 )
-TWO_CORES = Suite(
-    "Two cores for server and clients together, 64 connections",
-    SERVER_ROWS,
-    "--reads 90% --connections 64 --threads 2",
-    server_threads=2,
-    server_cores=(0, 1),
-    load_cores=(0, 1),
-)
 
 # With `--ring=primary`, each connection only requests the keys whose primary is its own node.
 PRIMARY = Contender("ringcached", ringcached_cluster, "--ring=primary")
-ANY_NODE = Contender("ringcached", ringcached_cluster, "--ring=any")
 # By default, replicas and mirrors would answer many of the reads that are meant to be forwarded.
 PRIMARY_READS = partial(ringcached_cluster, flags=["--read-from=primary"])
 FORWARDED = Contender("forwarded", PRIMARY_READS, "--ring=other")
 LOCAL = Contender("local", PRIMARY_READS, "--ring=primary")
-REDIS = Contender("Redis", redis_cluster, "--ring=primary")
 # `WAIT 1 0` after each set gives ringcached's guarantee, and counts towards its latency.
 WAIT_EACH = Contender("Redis, `WAIT` per write", redis_cluster, "--ring=primary --wait each")
 WAIT_BATCH = Contender("Redis, `WAIT` per pipeline", redis_cluster, "--ring=primary --wait batch")
-PROXY = Contender("twemproxy", proxied_memcached)
 CLUSTERS = Suite(
     "Three nodes, 15 connections",
     [
@@ -69,10 +57,6 @@ CLUSTERS = Suite(
         Row("`set`, pipelined", SMALL, [PRIMARY, WAIT_EACH], f"{SET} {PIPELINE}"),
         Row("`set`, pipelined", SMALL, [PRIMARY, WAIT_BATCH], f"{SET} {PIPELINE}"),
         Row("`set`", SMALL, [PRIMARY, WAIT_EACH], SET),
-        Row("`get`", SMALL, [ANY_NODE, PROXY], GET),
-        Row("`get`, pipelined", SMALL, [ANY_NODE, PROXY], f"{GET} {PIPELINE}"),
-        Row("100 keys per read", SMALL, [ANY_NODE, PROXY], MULTIGET),
-        Row("100 keys per read, pipelined", SMALL, [ANY_NODE, PROXY], f"{MULTIGET} {PIPELINE}"),
     ],
     "--connections 15 --threads 1",
 )
@@ -84,15 +68,11 @@ FORWARDING = Suite(
 
 
 def compare_servers(options):
-    return "\n\n".join(server_table(suite, options) for suite in (ONE_CORE, TWO_CORES))
-
-
-def server_table(suite, options):
     names = " / ".join(server.name for server in SERVERS)
     return captioned_table(
-        f"{suite.title}. Times are for {names}, and ratios are to {SERVERS[1].name}",
+        f"{ONE_CORE.title}. Times are for {names}, and ratios are to {SERVERS[1].name}",
         ["Load", *COLUMNS],
-        [[outcome.row.name, *cells(outcome)] for outcome in suite.measure(options)],
+        [[outcome.row.name, *cells(outcome)] for outcome in ONE_CORE.measure(options)],
     )
 
 

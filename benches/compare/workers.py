@@ -19,7 +19,7 @@ from harness import Failed, network, script, table
 from measure import spread
 from rounds import CPU, Contender, Row, Suite
 from scale_out import DATA, LOAD, argument_parser, places
-from sides import Ringcached, Testbed, sharded_ringcached
+from sides import Ringcached, Testbed, ringcached_for_any_client
 
 SUDDEN_LOADS = {
     "32 connections": "--connections 32 --pipeline 16",
@@ -36,7 +36,7 @@ HELP_S = 0.005
 def cost_row(options, hosts):
     def start(testbed, threads):
         testbed.threads = threads
-        return sharded_ringcached(testbed, len(hosts))
+        return ringcached_for_any_client(testbed, len(hosts))
 
     contenders = [
         Contender(f"-t {threads}", partial(start, threads=threads))

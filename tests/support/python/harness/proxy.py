@@ -13,14 +13,16 @@ from .script import Failed, wait_until
 class Proxy(Process):
     """A proxy on a free port of loopback, with its ready file and its log in `folder`.
 
-    `arguments` follow the word `proxy`. It is ready for applications once it has been created.
+    `arguments` follow the word `proxy`, and `host` is where it runs. It is ready for applications
+    once it has been created.
     """
 
-    def __init__(self, program, *arguments, name, folder, port=0, **options):
+    def __init__(self, program, *arguments, name, folder, port=0, host=None, **options):
         self._ready_file = folder / f"{name}.ready"
         self._successor = None
         command = [program, "proxy", *arguments, f"--ready-file={self._ready_file}"]
         command += [] if port is None else [f"--port={port}"]
+        command = host.command(*command) if host else command
         super().__init__(command, name=name, log_file=folder / f"{name}.log", **options)
         self.wait_until("is ready", self._ready_file.exists)
         self.address = self._announced()["client"]

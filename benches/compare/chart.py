@@ -2,16 +2,19 @@
 
 import math
 import statistics
-
-from bar_chart import HEADER_HEIGHT, MARGIN, MUTED_INK, picture, text
+from html import escape
 
 WIDTH = 952
+MARGIN = 24
+HEADER_HEIGHT = 92
 LEFT = 64
 # Leaves room for the labels at the ends of the lines.
-RIGHT = WIDTH - 230
+RIGHT = WIDTH - 290
 BOTTOM = HEADER_HEIGHT + 280
 LABEL_HEIGHT = 18
 GRID_LINES_MAX = 8
+INK = "#1f2933"
+MUTED_INK = "#616e7c"
 
 
 def draw(title, subtitle, colours, axis_title, series):
@@ -42,8 +45,24 @@ def draw(title, subtitle, colours, axis_title, series):
     label_y = math.inf
     for name in sorted(ends, key=ends.get):
         label_y = min(y(ends[name]) + 5, label_y - LABEL_HEIGHT)
-        parts.append(text(RIGHT + 12, label_y, f"{ends[name]:.1f}× {name}"))
-    return picture(title, subtitle, colours, parts, WIDTH, BOTTOM + 44 + MARGIN)
+        label = f"{ends[name]:.1f}× {name}"
+        parts.append(text(RIGHT + 12, label_y, label, weight=600, colour=colours[name]))
+    return picture(title, subtitle, parts)
+
+
+def picture(title, subtitle, parts):
+    return "\n".join(
+        [
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {BOTTOM + 44 + MARGIN}" '
+            'role="img" font-family="system-ui, Helvetica, Arial, sans-serif">',
+            f"<title>{escape(title)}</title>",
+            '<rect width="100%" height="100%" rx="8" fill="#fff"/>',
+            text(MARGIN, 36, title, size=20, weight=600),
+            text(MARGIN, 58, subtitle, colour=MUTED_INK),
+            *parts,
+            "</svg>\n",
+        ]
+    )
 
 
 def draw_line(medians, band, colour):
@@ -58,3 +77,10 @@ def draw_line(medians, band, colour):
 
 def centred(x, y, words):
     return f'<g text-anchor="middle">{text(x, y, words, colour=MUTED_INK)}</g>'
+
+
+def text(x, y, words, size=14, weight=400, colour=INK):
+    return (
+        f'<text x="{x:.1f}" y="{y:.1f}" font-size="{size}" font-weight="{weight}" fill="{colour}">'
+        f"{escape(words)}</text>"
+    )
