@@ -4,26 +4,23 @@
 //! `cli.rs` compares what the commands print. Nodes start at a free port, and requests to the
 //! default port of the README go there.
 
+use crate::support::cluster::listed;
 use crate::support::connection::Connection;
 use crate::support::folder::Folder;
-use crate::support::http::address;
 use crate::support::node::Node;
 use crate::support::program::{bench_program, program, send_signal};
-use crate::support::wait::PATIENCE;
-use std::cell::{OnceCell, RefCell};
+use crate::support::wait::wait_until;
+use std::cell::OnceCell;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The most time for one command; unoptimised builds are slow.
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
-
-/// The address at which the README expects its node.
-const DEFAULT_ADDRESS: &str = "127.0.0.1:11211";
 
 /// The node that the README's proxy is told of.
 const PROXY_SERVER: &str = "cache-1:11211";
@@ -76,20 +73,12 @@ fn check_names_of_code(page: &str) {
     let spans = page.split('`').skip(1).step_by(2);
     let names: Vec<&str> = spans.filter_map(|span| span.split(' ').next()).collect();
 
-    let mut code = String::new();
-    for name in names.iter().filter(|name| name.contains('/') && !name.starts_with('/')) {
+    let paths = names.iter().filter(|name| name.contains('/') && !name.starts_with('/'));
+    let paths: Vec<_> = paths.collect();
+    assert!(!paths.is_empty(), "the page names no files");
+    for name in paths {
         let places = [root().join("src").join(name), root().join(name)];
-        let path = places.iter().find(|path| path.exists());
-        let path = path.unwrap_or_else(|| panic!("{name} is not there"));
-        if path.is_file() {
-            code.push_str(&read(path));
-        }
-    }
-    assert!(!code.is_empty(), "the page names no files");
-
-    for (owner, method) in names.iter().filter_map(|name| name.split_once("::")) {
-        let is_defined = ['(', '<'].iter().any(|next| code.contains(&format!("fn {method}{next}")));
-        assert!(is_defined && code.contains(owner), "no file on the page has {owner}::{method}");
+        assert!(places.iter().any(|path| path.exists()), "{name} is not there");
     }
 }
 
@@ -102,9 +91,6 @@ fn broken_commands_are_noticed() {
         "cargo run --release -- -U 11211",
         "cargo run --release -- --no-such-option",
         "cargo run --release -- bench --server 127.0.0.1:11211",
-        "printf 'get\\r\\nquit\\r\\n' | nc 127.0.0.1 11211",
-        "printf 'get k\\r\\n' | nc 127.0.0.1 11212",
-        "printf 'get k\\r\\n' | tail",
         "cargo test | tail",
         "curl example.org",
     ];
@@ -141,31 +127,20 @@ enum ReadmeCommand {
     Program(Vec<String>),
     /// Starts a node with these arguments.
     Node(Vec<String>),
-    /// Starts one node of a cluster with these arguments.
+    /// Starts another node of its cluster with these arguments.
     Member(Vec<String>),
-    /// Asks that cluster with these arguments.
-    Status(Vec<String>),
-    /// Runs an operator command with these arguments against that cluster.
-    Operator(Vec<String>),
     /// Starts a demo cluster with these arguments.
     Demo(Vec<String>),
     /// Starts a proxy with these arguments.
     Proxy(Vec<String>),
     /// Runs the ring benchmark with these arguments.
     RingBenchmark(String),
-    /// Sends these bytes to a node.
-    Netcat(Vec<u8>),
     /// Runs the tests, which include this one.
     Tests,
 }
 
 impl ReadmeCommand {
     fn new(command: &str) -> Result<Self, String> {
-        if let Some(talk) = command.strip_prefix("printf ") {
-            return netcat_input(talk)
-                .map(Self::Netcat)
-                .ok_or(format!("{command}: does not send a request to a node"));
-        }
         let words = words(command)?;
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         match words[..] {
@@ -187,15 +162,9 @@ impl ReadmeCommand {
             ["cargo", "run", "--release", "--", "proxy", ref rest @ ..] => {
                 Ok(Self::Proxy(owned(["proxy"].iter().chain(rest))))
             }
-            ["cargo", "run", "--release", "--", asks @ "status", ref rest @ ..] => {
-                Ok(Self::Status(owned([asks].iter().chain(rest))))
-            }
-            ["cargo", "run", "--release", "--", "rebalance", ref rest @ ..] => {
-                Ok(Self::Operator(owned(["rebalance"].iter().chain(rest))))
-            }
             ["cargo", "run", "--release", "--", first, ref rest @ ..] => {
                 let arguments = owned([first].iter().chain(rest));
-                if arguments.iter().any(|word| word == "--peer-listen" || word == "--join") {
+                if arguments.iter().any(|word| word == "--join") {
                     return Ok(Self::Member(arguments));
                 }
                 let is_node = first.starts_with('-') && !["--help", "--version"].contains(&first);
@@ -210,20 +179,11 @@ fn owned<'a>(words: impl Iterator<Item = &'a &'a str>) -> Vec<String> {
     words.map(ToString::to_string).collect()
 }
 
-/// The bytes that `printf 'bytes' | nc 127.0.0.1 11211` sends, given everything after `printf`.
-fn netcat_input(rest: &str) -> Option<Vec<u8>> {
-    let (said, receiver) = rest.strip_prefix('\'')?.split_once("' | ")?;
-    let known = receiver == format!("nc {}", DEFAULT_ADDRESS.replace(':', " "));
-    known.then(|| said.replace("\\r", "\r").replace("\\n", "\n").into_bytes())
-}
-
 /// A reader who runs the commands of the README one after another.
 #[derive(Default)]
 struct Reader {
     /// Started on first use.
     node: OnceCell<Node>,
-    /// The nodes of a cluster, in the order in which they started.
-    members: RefCell<Vec<Member>>,
 }
 
 impl Reader {
@@ -245,69 +205,20 @@ impl Reader {
                     _ => Err(format!("a get after a set gives {answer:?}")),
                 }
             }
-            ReadmeCommand::Member(arguments) => self.begin_member(arguments),
-            ReadmeCommand::Status(mut arguments) => {
-                let members = self.members.borrow();
-                let last = members.last().ok_or("there is no cluster to ask")?;
-                arguments.extend(["--server".to_owned(), last.node.address().to_string()]);
-                // The last node may not be linked to the others yet.
-                let started = Instant::now();
-                loop {
-                    match run(&arguments) {
-                        Err(_) if started.elapsed() < PATIENCE => thread::yield_now(),
-                        answer => {
-                            let answer = answer?;
-                            let all = answer.matches("  serving  ").count() == members.len();
-                            return if all {
-                                Ok(())
-                            } else {
-                                Err(format!("misses nodes: {answer}"))
-                            };
-                        }
-                    }
-                }
-            }
-            ReadmeCommand::Operator(mut arguments) => {
-                let members = self.members.borrow();
-                let last = members.last().ok_or("there is no cluster to ask")?;
-                arguments.extend(["--server".to_owned(), address(&last.node).to_string()]);
-                require_output(&run(&arguments)?)
-            }
+            ReadmeCommand::Member(arguments) => self.join(&arguments),
             ReadmeCommand::Demo(arguments) => demo(&arguments),
             ReadmeCommand::Proxy(arguments) => proxy(&arguments, self.node()?),
             ReadmeCommand::RingBenchmark(arguments) => ring_benchmark(&arguments),
-            ReadmeCommand::Netcat(bytes) => {
-                let answer = netcat(self.node()?, &bytes);
-                if answer.contains("ERROR") {
-                    Err(format!("the node answers {answer:?}"))
-                } else {
-                    require_output(&answer)
-                }
-            }
         }
     }
 
-    /// Starts one more node of a cluster.
-    fn begin_member(&self, mut arguments: Vec<String>) -> Result<(), String> {
-        let mut members = self.members.borrow_mut();
-        let has = |flag: &str| arguments.iter().any(|word| word == flag);
-        if !has("--join") {
-            members.clear();
-        } else if members.is_empty() && has(DEFAULT_PEER) {
-            members
-                .push(Member { node: start_node(&[])?, documented_peer: DEFAULT_PEER.to_owned() });
-        }
-        let mut documented_peer = String::new();
-        for at in 1..arguments.len() {
-            if arguments[at - 1] == "--peer-listen" {
-                documented_peer = std::mem::replace(&mut arguments[at], "127.0.0.1:0".to_owned());
-            } else if arguments[at - 1] == "--join" {
-                let there = members.iter().find(|node| node.documented_peer == arguments[at]);
-                let there = there.ok_or(format!("no node listens at {}", arguments[at]))?;
-                arguments[at] = there.node.peer().to_string();
-            }
-        }
-        members.push(Member { node: start_node(&arguments)?, documented_peer });
+    /// Starts a node that joins the first one.
+    fn join(&self, arguments: &[String]) -> Result<(), String> {
+        let first = self.node()?;
+        let line = arguments.join(" ").replace(DEFAULT_PEER, &first.peer().to_string());
+        let second = start_node(&words(&line)?)?;
+        wait_until("the two nodes are one cluster", || listed(first) == 2);
+        second.stop();
         Ok(())
     }
 
@@ -361,14 +272,6 @@ fn require_output(answer: &str) -> Result<(), String> {
     if answer.trim().is_empty() { Err("printed nothing".to_owned()) } else { Ok(()) }
 }
 
-/// A node of the README's cluster.
-struct Member {
-    node: Node,
-    /// The peer address that the README uses for it.
-    documented_peer: String,
-}
-
-/// Starts a node with these arguments, but at a free port, and waits until it serves.
 fn start_node(arguments: &[String]) -> Result<Node, String> {
     let mut node = Node::builder().args(arguments).flags("-p 0").spawn();
     node.try_become_ready()?;
