@@ -4,6 +4,7 @@
 //! and its view of the cluster, so a node that has left the cluster leaves no series behind.
 
 use super::cluster_metrics;
+use super::failures::failed_requests;
 use super::flash;
 use super::forecast_metrics;
 use super::namespaces;
@@ -20,7 +21,7 @@ use ringcached_os::{CpuTime, ResidentMemory};
 use ringcached_protocol::item::Timestamp;
 use ringcached_report::LATENCY_BOUNDS_US;
 use ringcached_store::StoreStats;
-use ringcached_telemetry::{CommandLatencies, ConnectionCount, Sums, failed_requests, heaviest};
+use ringcached_telemetry::{CommandLatencies, ConnectionCount, Sums, heaviest};
 use std::fmt::Write;
 
 pub(super) const LATENCY_HELP: &str = "Time from the arrival of a client's request to its reply, \

@@ -8,6 +8,7 @@ pub(crate) mod cluster;
 pub(crate) mod cluster_metrics;
 mod cluster_report;
 pub(crate) mod connections;
+mod failures;
 mod flash;
 mod forecast_metrics;
 pub(crate) mod general;
@@ -15,6 +16,7 @@ pub(crate) mod host_metrics;
 pub(crate) mod metrics;
 mod namespaces;
 pub(crate) mod node_report;
+mod recent;
 mod remote_metrics;
 pub(crate) mod ring;
 pub(crate) mod settings;
@@ -22,6 +24,7 @@ pub(crate) mod slots;
 
 use crate::settings::Settings;
 use crate::statistics::connections::ConnectionLines;
+use crate::statistics::recent::RecentCounters;
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;
 use ringcached_calls::{OverviewCell, Peers};
@@ -40,8 +43,8 @@ use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::Published;
 use ringcached_telemetry::{
-    COMMANDS, Clock, ConnectionCount, Delays, ForecastExchange, LatencySum, Log, RecentCounters,
-    RefusalLog, RequestPath, RequestStats, Verbosity, Watchers, heaviest,
+    COMMANDS, Clock, ConnectionCount, Delays, ForecastExchange, LatencySum, Log, RefusalLog,
+    RequestPath, RequestStats, Verbosity, Watchers, heaviest,
 };
 use std::sync::{Arc, Mutex};
 

@@ -1,5 +1,7 @@
 //! Makes the report of this node for operators, and for other nodes on their behalf.
 
+use super::failures::FailureTotals;
+use super::recent::CounterSample;
 use super::{flash, namespaces};
 use crate::statistics::Statistics;
 use ringcached_cluster::ClusterSettings;
@@ -13,9 +15,7 @@ use ringcached_report::{
 use ringcached_ring::NodeId;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
-use ringcached_telemetry::{
-    CommandLatencies, CounterSample, FailureTotals, NamespaceTotals, Sums, heaviest,
-};
+use ringcached_telemetry::{CommandLatencies, NamespaceTotals, Sums, heaviest};
 use serde::Serialize;
 use std::time::Duration;
 

@@ -1,12 +1,10 @@
 //! Keeps the counters of the last seconds, for rates.
 
-use crate::counters::Sums;
-use crate::failures::FailureTotals;
-use crate::latency::CommandLatencies;
-use crate::namespace_counters::NamespaceTotals;
+use super::failures::FailureTotals;
 use ringcached_report::FailureReport;
 use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
+use ringcached_telemetry::{CommandLatencies, NamespaceTotals, Sums};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -22,37 +20,37 @@ const COVERED_MIN: Duration = Duration::from_millis(100);
 
 /// All counters of a node at one moment.
 #[derive(Clone, Debug)]
-pub struct CounterSample {
+pub(super) struct CounterSample {
     /// The time since the start of the node.
-    pub at: Duration,
+    pub(super) at: Duration,
     /// Requests of this node's clients.
-    pub clients: Sums,
+    pub(super) clients: Sums,
     /// Requests that other nodes forwarded to this one.
-    pub peers: Sums,
+    pub(super) peers: Sums,
     /// Grows while the node sends items to other owners, or deletes those that it no longer owns.
-    pub rebalance_steps: u64,
+    pub(super) rebalance_steps: u64,
     /// Failed requests and connections, by reason.
-    pub failures: FailureTotals,
+    pub(super) failures: FailureTotals,
     /// The sizes and counts of the store.
-    pub store: StoreStats,
+    pub(super) store: StoreStats,
     /// By the index of their numbers.
-    pub namespaces: Vec<NamespaceTotals>,
+    pub(super) namespaces: Vec<NamespaceTotals>,
     /// The histogram of each group of commands on each path.
-    pub latencies: Vec<CommandLatencies>,
+    pub(super) latencies: Vec<CommandLatencies>,
 }
 
 /// The counters of the last seconds.
 #[derive(Debug, Default)]
-pub struct RecentCounters(Mutex<VecDeque<CounterSample>>);
+pub(super) struct RecentCounters(Mutex<VecDeque<CounterSample>>);
 
 impl RecentCounters {
     /// Whether it is time for another sample.
-    pub fn is_due(&self, now: Duration) -> bool {
+    pub(super) fn is_due(&self, now: Duration) -> bool {
         self.0.locked().back().is_none_or(|last| now >= last.at + SAMPLE_INTERVAL)
     }
 
     /// Adds a sample, and forgets those that are too old.
-    pub fn add(&self, sample: CounterSample) {
+    pub(super) fn add(&self, sample: CounterSample) {
         let mut samples = self.0.locked();
         while samples.get(1).is_some_and(|second| second.at + WINDOW <= sample.at) {
             samples.pop_front();
@@ -61,14 +59,14 @@ impl RecentCounters {
     }
 
     /// What has failed between the oldest sample that is kept and this one.
-    pub fn failures_until(&self, last: &CounterSample) -> Vec<FailureReport> {
+    pub(super) fn failures_until(&self, last: &CounterSample) -> Vec<FailureReport> {
         let samples = self.0.locked();
         let readings = samples.iter().chain([last]).map(|sample| &sample.failures);
         FailureTotals::between(&readings.collect::<Vec<_>>())
     }
 
     /// The oldest sample that is kept, if rates since then mean anything.
-    pub fn before(&self, now: Duration) -> Option<CounterSample> {
+    pub(super) fn before(&self, now: Duration) -> Option<CounterSample> {
         self.0.locked().front().filter(|first| now >= first.at + COVERED_MIN).cloned()
     }
 }

@@ -1,18 +1,16 @@
 //! Reads from a node's counters how often its clients were let down, for reports and metrics alike.
 
-use crate::connections::ConnectionCount;
-use crate::counters::Sums;
 use ringcached_report::{FailureReason, FailureReport};
+use ringcached_telemetry::{ConnectionCount, Sums};
 use std::time::Duration;
 
 /// The failures of each reason since the node started, and the attempts that they are a share of.
 #[derive(Clone, Debug, Default)]
-pub struct FailureTotals(Vec<FailureReport>);
+pub(super) struct FailureTotals(Vec<FailureReport>);
 
 impl FailureTotals {
     /// Takes a reading from counts that have never been reset.
-    #[must_use]
-    pub fn new(clients: &Sums, connections: &ConnectionCount, uptime: Duration) -> Self {
+    pub(super) fn new(clients: &Sums, connections: &ConnectionCount, uptime: Duration) -> Self {
         let of_connections = [
             (FailureReason::ConnectionLimit, connections.rejected),
             (FailureReason::NotAccepting, connections.listening_paused_us / 1000),
@@ -33,7 +31,7 @@ impl FailureTotals {
     }
 
     /// What has failed from the first of these readings to the last. They are a second apart.
-    pub(crate) fn between(readings: &[&Self]) -> Vec<FailureReport> {
+    pub(super) fn between(readings: &[&Self]) -> Vec<FailureReport> {
         let [first, .., last] = readings else { return Vec::new() };
         let reports = first.0.iter().zip(&last.0).enumerate().map(|(at, (first, last))| {
             let failing =
@@ -50,8 +48,7 @@ impl FailureTotals {
 }
 
 /// The number of failed requests for each reason.
-#[must_use]
-pub fn failed_requests(clients: &Sums) -> [(FailureReason, u64); 11] {
+pub(super) fn failed_requests(clients: &Sums) -> [(FailureReason, u64); 11] {
     [
         (FailureReason::OwnersDown, clients.requests_without_owner),
         (FailureReason::OwnersUnreachable, clients.requests_unreachable),
