@@ -7,7 +7,6 @@
 //! figures. `ringcached-node` turns them into `stats` replies, metrics and reports.
 
 mod clock;
-mod connections;
 mod counters;
 mod delays;
 mod drops;
@@ -35,7 +34,6 @@ mod watch;
 mod wiring;
 
 pub use clock::{Clock, now};
-pub use connections::{ConnectionCount, TlsCount};
 pub use counters::{Counter, Counters, Sums};
 pub use delays::Delays;
 pub use drops::RecentDrops;

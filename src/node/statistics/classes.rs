@@ -1,8 +1,7 @@
 //! `stats items` and `stats slabs`. The store has no size classes, so all items are in class 1.
 
-use crate::statistics::Statistics;
+use crate::statistics::snapshot::NodeSnapshot;
 use ringcached_frontend::StatsWriter;
-use ringcached_protocol::item::Timestamp;
 
 /// The size of memcached's pages, the unit of total memory.
 const PAGE_BYTES: u64 = 1 << 20;
@@ -11,12 +10,12 @@ const PAGE_BYTES: u64 = 1 << 20;
 /// they need.
 const CHUNK_BYTES: u64 = 96;
 
-pub(super) fn items(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
-    let figures = statistics.store.stats();
+pub(super) fn items(node: &NodeSnapshot<'_>, report: &mut StatsWriter<'_>) {
+    let figures = &node.store;
     if figures.items == 0 {
         return;
     }
-    let hits = statistics.requests.sums().get_hits;
+    let hits = node.counts.clients.get_hits;
     let mut stat = |name: &str, value: u64| report.stat(format_args!("items:1:{name}"), value);
     stat("number", figures.items);
     stat("number_hot", 0);
@@ -25,12 +24,12 @@ pub(super) fn items(statistics: &Statistics, now: Timestamp, report: &mut StatsW
     stat("age_hot", 0);
     stat("age_warm", 0);
     // The age of the oldest item is not tracked; the node's uptime bounds it.
-    stat("age", statistics.clock.uptime_s(now).into());
+    stat("age", node.uptime_s());
     stat("mem_requested", figures.bytes);
     stat("evicted", figures.evicted);
     stat("evicted_nonzero", 0);
     stat("evicted_time", 0);
-    stat("outofmemory", statistics.requests.sums().store_no_memory);
+    stat("outofmemory", node.counts.clients.store_no_memory);
     stat("tailrepairs", 0);
     stat("reclaimed", figures.expired);
     stat("expired_unfetched", figures.expired_unfetched);
@@ -49,9 +48,9 @@ pub(super) fn items(statistics: &Statistics, now: Timestamp, report: &mut StatsW
     stat("hits_to_temp", 0);
 }
 
-pub(super) fn slabs(statistics: &Statistics, report: &mut StatsWriter<'_>) {
-    let figures = statistics.store.stats();
-    let sums = statistics.requests.sums().as_in_memcached();
+pub(super) fn slabs(node: &NodeSnapshot<'_>, report: &mut StatsWriter<'_>) {
+    let figures = &node.store;
+    let sums = node.counts.clients.as_in_memcached();
     let pages = figures.memory.div_ceil(PAGE_BYTES);
     let chunks_per_page = PAGE_BYTES / CHUNK_BYTES;
     let chunks = (pages * chunks_per_page).max(figures.items);

@@ -1,8 +1,9 @@
 //! Makes the report of the whole cluster, with what every member reports about itself.
 
 use crate::settings::BUILD;
+use crate::statistics::sink::Sink;
 use crate::statistics::slots::SlotSummary;
-use crate::statistics::{Statistics, node_report};
+use crate::statistics::{Statistics, figures, node_report};
 use ringcached_calls::ClusterOverview;
 use ringcached_cluster::{ClusterView, HeldSecrets, Liveness, Member, NodeInfo, NodeState};
 use ringcached_protocol::item::{Timestamp, UriEncoded};
@@ -88,10 +89,9 @@ impl Statistics {
         let mut forecast = Vec::new();
         let ring = ring_report(&overview, &slots);
         for (&node, member) in &mut members {
-            let owned = view.roster().index_of(node).map(|index| slots.owned[usize::from(index)]);
-            let (primary, all) = owned.unwrap_or_default();
+            let (primary, all) = slots.owned_by(node, view);
             let share =
-                |owned: u32| ring.as_ref().map(|ring| f64::from(owned) / ring.slots.max(1) as f64);
+                |owned: u64| ring.as_ref().map(|ring| owned as f64 / ring.slots.max(1) as f64);
             member.primary_share = share(primary);
             member.copies_share = share(all);
             member.clock_ahead_s = clocks.get(&node).map(|&ahead_ms| ahead_ms as f64 / 1000.0);
@@ -279,10 +279,7 @@ fn ring_report(overview: &Arc<ClusterOverview>, slots: &SlotSummary) -> Option<R
         phase: overview.ring_phase()?.to_string(),
         revision: overview.revision.unwrap_or(info.generation),
         waits_for: overview.phase_waits_for.iter().map(ToString::to_string).collect(),
-        slots: slots.slots.into(),
-        slots_with_too_few_copies: slots.too_few_copies.into(),
-        slots_without_copy: slots.without_copy.into(),
-        transfers: Vec::new(),
+        ..figures::cluster::ring(slots, &mut Sink::Json)
     })
 }
 
@@ -330,18 +327,16 @@ fn other_member(node: NodeId, member: &Member, statistics: &Statistics) -> Membe
     let info = member.info.as_ref().map(member_info).unwrap_or_default();
     // An impaired node that is down without having withdrawn has died after all.
     let has_withdrawn = member.current_info().is_some_and(|info| info.fitness.is_withdrawn());
-    let peer = statistics.peers.get(node);
-    let linked = peer.as_ref().filter(|peer| peer.is_linked());
-    let round_trip_s = linked.map(|peer| peer.round_trip().as_secs_f64());
+    let peer = figures::members::peer(statistics, node, "", &mut Sink::Json);
     MemberReport {
         node_id: node.to_string(),
         health: member.liveness.name().to_owned(),
         generation: member.generation,
-        linked: linked.is_some(),
+        linked: peer.linked,
         unreachable: statistics.peers.is_unreachable(node),
-        round_trip_s: round_trip_s.filter(|&round_trip_s| round_trip_s > 0.0),
-        calls: linked.map_or(0, |peer| peer.calls() as u64),
-        stale_slots: if member.is_live() { statistics.repairs.stale.count(node).into() } else { 0 },
+        round_trip_s: peer.round_trip_s,
+        calls: peer.calls,
+        stale_slots: if member.is_live() { peer.stale_slots } else { 0 },
         impairment: if member.is_live() || has_withdrawn { info.impairment.clone() } else { None },
         ..info
     }

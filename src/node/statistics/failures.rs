@@ -1,7 +1,8 @@
 //! Reads from a node's counters how often its clients were let down, for reports and metrics alike.
 
+use ringcached_connections::ConnectionStats;
 use ringcached_report::{FailureReason, FailureReport};
-use ringcached_telemetry::{ConnectionCount, Sums};
+use ringcached_telemetry::Sums;
 use std::time::Duration;
 
 /// The failures of each reason since the node started, and the attempts that they are a share of.
@@ -10,11 +11,11 @@ pub(super) struct FailureTotals(Vec<FailureReport>);
 
 impl FailureTotals {
     /// Takes a reading from counts that have never been reset.
-    pub(super) fn new(clients: &Sums, connections: &ConnectionCount, uptime: Duration) -> Self {
+    pub(super) fn new(clients: &Sums, connections: &ConnectionStats, uptime: Duration) -> Self {
         let of_connections = [
             (FailureReason::ConnectionLimit, connections.rejected),
-            (FailureReason::NotAccepting, connections.listening_paused_us / 1000),
-            (FailureReason::NoBuffers, connections.out_of_memory),
+            (FailureReason::NotAccepting, connections.accept_paused_us / 1000),
+            (FailureReason::NoBuffers, connections.read_buf_oom),
         ];
         let total = |(reason, failed)| {
             let attempts = match reason {
@@ -78,7 +79,7 @@ mod tests {
                 ..Sums::default()
             };
             let connections =
-                ConnectionCount { rejected, total: 100, ..ConnectionCount::default() };
+                ConnectionStats { rejected, total: 100, ..ConnectionStats::default() };
             FailureTotals::new(&clients, &connections, Duration::from_secs(second))
         });
         let report =

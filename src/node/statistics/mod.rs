@@ -1,30 +1,29 @@
-//! Reports on a node: the `stats` commands, the metrics, and the reports for operators.
+//! Reports on a node: the `stats` commands, the metrics, and the reports for operators. All three
+//! follow from the declarations in [`figures`].
 //!
 //! `stats` uses memcached's names in memcached's order. A feature that this node lacks is reported as
 //! memcached reports it when unused.
 
-pub(crate) mod classes;
-pub(crate) mod cluster;
-pub(crate) mod cluster_metrics;
+mod classes;
 mod cluster_report;
 pub(crate) mod connections;
 mod failures;
-mod flash;
-mod forecast_metrics;
-pub(crate) mod general;
+mod figures;
 pub(crate) mod host_metrics;
 pub(crate) mod metrics;
-mod namespaces;
 pub(crate) mod node_report;
 mod recent;
-mod remote_metrics;
-pub(crate) mod ring;
-pub(crate) mod settings;
-pub(crate) mod slots;
+mod ring;
+mod settings;
+mod sink;
+mod slots;
+mod snapshot;
 
 use crate::settings::Settings;
 use crate::statistics::connections::ConnectionLines;
 use crate::statistics::recent::RecentCounters;
+use crate::statistics::sink::Sink;
+use crate::statistics::snapshot::{NodeSnapshot, PeriodCounts};
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;
 use ringcached_calls::{OverviewCell, Peers};
@@ -38,13 +37,13 @@ use ringcached_replication::{
     Authority, ClusterClock, Flushes, Inspector, MemoryLimit, Mirrors, Namespaces, PendingRemovals,
     Repairs, ReplicationParts, SharedView,
 };
-use ringcached_report::LargeKey;
+use ringcached_report::{LargeKey, NodeReport};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::Published;
 use ringcached_telemetry::{
-    COMMANDS, Clock, ConnectionCount, Delays, ForecastExchange, LatencySum, Log, RefusalLog,
-    RequestPath, RequestStats, Verbosity, Watchers, heaviest,
+    COMMANDS, Clock, Delays, ForecastExchange, LatencySum, Log, RefusalLog, RequestPath,
+    RequestStats, Verbosity, Watchers, heaviest,
 };
 use std::sync::{Arc, Mutex};
 
@@ -140,10 +139,9 @@ impl Statistics {
         }
     }
 
-    /// Counts the connections, open and closed.
-    fn connection_count(&self) -> ConnectionCount {
-        let none = ConnectionCount { accepting: true, ..ConnectionCount::default() };
-        self.connections.as_ref().map_or(none, ConnectionLines::count)
+    /// Grows while transfers come further, or the node deletes items that it no longer owns.
+    fn progress_steps(&self) -> u64 {
+        self.repairs.transfers.advances() + self.repairs.purges.steps()
     }
 
     /// The version and the entries of `config get cluster`.
@@ -179,19 +177,24 @@ pub(crate) fn report(
     now: Timestamp,
     report: &mut StatsWriter<'_>,
 ) -> bool {
+    let snapshot = || NodeSnapshot::since_reset(statistics, now);
     match topic {
-        b"" => general::report(statistics, now, report),
+        b"" => drop(figures::general::declare(&snapshot(), &mut Sink::Stats(report))),
         b"settings" => settings::report(statistics, report),
-        b"items" => classes::items(statistics, now, report),
-        b"slabs" => classes::slabs(statistics, report),
+        b"items" => classes::items(&snapshot(), report),
+        b"slabs" => classes::slabs(&snapshot(), report),
         b"sizes" => report.stat("sizes_status", "disabled"),
-        b"cluster" => cluster::report(statistics, now, report),
+        b"cluster" => cluster(statistics, now, report),
         b"hotkeys" => hot_keys(statistics, now, report),
         b"latency" => latencies(statistics, report),
         b"ring" => ring::report(statistics, report),
         b"ring nodes" => ring::nodes(statistics, report),
         b"ring seed" => ring::seed(statistics, report),
-        b"conns" => connections(statistics, own_connection, report),
+        b"conns" => {
+            if let Some(connections) = &statistics.connections {
+                connections.report(own_connection, report);
+            }
+        }
         // The flash file has no pages to list, and memcached's proxy doesn't exist here.
         b"extstore" | b"proxy" | b"proxyfuncs" | b"proxybe" => {}
         _ => return false,
@@ -199,19 +202,14 @@ pub(crate) fn report(
     true
 }
 
-/// Reports all connections; `own_connection` is the one that sent the request.
-fn connections(statistics: &Statistics, own_connection: u64, report: &mut StatsWriter<'_>) {
-    let Some(connections) = &statistics.connections else { return };
-    connections.each(|line| {
-        let id = line.id;
-        report.stat(format_args!("{id}:addr"), line.address);
-        if let Some(address) = line.listen_address {
-            report.stat(format_args!("{id}:listen_addr"), address);
-        }
-        let state = if id == own_connection { "conn_parse_cmd" } else { line.state };
-        report.stat(format_args!("{id}:state"), state);
-        report.stat(format_args!("{id}:secs_since_last_cmd"), line.idle_s);
-    });
+/// Reports the cluster as this node sees it, once it has announced itself.
+fn cluster(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
+    report.yes_no("cluster", statistics.is_joinable);
+    if statistics.is_joinable && statistics.overviews.last().info.is_some() {
+        let counts = PeriodCounts::since_reset(statistics);
+        let out = &mut Sink::Stats(report);
+        figures::cluster::declare(statistics, &counts, now, out, &mut NodeReport::default());
+    }
 }
 
 /// Reports the keys with the most requests and the most traffic that this node executed in the last

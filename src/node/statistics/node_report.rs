@@ -1,21 +1,20 @@
-//! Makes the report of this node for operators, and for other nodes on their behalf.
+//! Makes the report of this node for operators, and for other nodes on their behalf. It adds lists and
+//! texts to [the figures](super::figures).
 
-use super::failures::FailureTotals;
+use super::figures;
 use super::recent::CounterSample;
-use super::{flash, namespaces};
+use super::snapshot::NodeSnapshot;
 use crate::statistics::Statistics;
 use ringcached_cluster::ClusterSettings;
-use ringcached_os::ResidentMemory;
 use ringcached_protocol::item::{HashedKey, Key, Timestamp, UriEncoded};
 use ringcached_replication::TransferProgress;
 use ringcached_report::{
-    ActivityLists, FlushReport, ItemReport, LargeKey, Latency, MemoryReport, Misses, NodeAnswer,
-    NodeReport, SettingsReport, Traffic, TransferReport,
+    ActivityLists, FlushReport, ItemReport, LargeKey, NodeAnswer, NodeReport, SettingsReport,
+    TransferReport,
 };
 use ringcached_ring::NodeId;
-use ringcached_store::StoreStats;
 use ringcached_sync::Locked;
-use ringcached_telemetry::{CommandLatencies, NamespaceTotals, Sums, heaviest};
+use ringcached_telemetry::heaviest;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -30,24 +29,10 @@ pub(crate) fn encode(report: &impl Serialize) -> Vec<u8> {
 
 /// Keeps the counters of this moment, if it is time for it.
 pub(crate) fn sample_counters(statistics: &Statistics) {
-    let at = statistics.clock.elapsed();
-    if statistics.recent.is_due(at) {
-        statistics.recent.add(sample(statistics, statistics.store.stats(), at));
+    if statistics.recent.is_due(statistics.clock.elapsed()) {
+        let node = NodeSnapshot::take(statistics, statistics.clock.now());
+        statistics.recent.add(CounterSample::of(&node));
     }
-}
-
-fn sample(statistics: &Statistics, store: StoreStats, at: Duration) -> CounterSample {
-    let [clients, peers] = statistics.requests.totals();
-    let (items_sent, _) = statistics.repairs.transfers.counts();
-    let rebalance_steps = items_sent + progress_steps(statistics);
-    let latencies = CommandLatencies::all(&statistics.requests.latencies).collect();
-    let namespaces = statistics.namespaces.totals_by_number(&statistics.store);
-    let failures = FailureTotals::new(&clients, &statistics.connection_count(), at);
-    CounterSample { at, clients, peers, rebalance_steps, failures, store, namespaces, latencies }
-}
-
-fn progress_steps(statistics: &Statistics) -> u64 {
-    statistics.repairs.transfers.advances() + statistics.repairs.purges.steps()
 }
 
 /// Finds the largest values again, which may take a while.
@@ -59,46 +44,25 @@ pub(crate) fn find_large_keys(statistics: &Statistics, now: Timestamp) {
 
 /// Everything that this node tells another one about itself.
 pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
-    let store = statistics.store.stats();
-    let counters = sample(statistics, store, statistics.clock.elapsed());
-    let recent = Recent::of(statistics, &counters);
-    let connections = statistics.connection_count();
-    let heavy = heaviest(&statistics.requests.hot_keys, LIST_LEN, now);
+    let node = NodeSnapshot::take(statistics, now);
+    let counters = CounterSample::of(&node);
+    let recent = statistics.recent.growth_until(&counters);
+    let figures = figures::report(&node, &recent);
     let latencies = recent.latencies();
     let report = NodeReport {
-        uptime_s: statistics.clock.uptime_s(now).into(),
-        items: store.items,
-        memory: MemoryReport {
-            used_bytes: store.memory,
-            limit_bytes: statistics.memory.limit_bytes(),
-            process_bytes: ResidentMemory::own().bytes(),
-        },
-        flash: flash::report(statistics, &store.flash, now),
-        connections: connections.current,
-        connections_max: statistics.settings.connections_max as u64,
-        traffic: recent.traffic().with_latencies(&latencies),
+        traffic: figures.traffic.with_latencies(&latencies),
         latencies,
         failed: statistics.recent.failures_until(&counters),
-        misses: recent.misses(),
         moves_keys: recent.rebalance_steps > 0,
-        executed_per_s: recent.executed_per_s(),
-        executed_hit_ratio: recent.executed_hit_ratio(),
-        stalled_share: statistics.delays.stalled_share(now),
         last_flush: last_flush(statistics, now),
         drops: statistics.repairs.drops.reports(now),
         lost_keys: statistics.repairs.losses.report(now),
-        hidden_slots: statistics.repairs.purges.hidden_slots(),
-        removals_pending: statistics.removals.len() as u64,
-        removals_dropped: statistics.removals.dropped_unflushed(),
-        remotes: statistics.remotes.reports(statistics.store.versions().version_time(now)),
-        namespaces: namespaces::reports(statistics, &recent.namespaces, recent.seconds),
         pending_changes: statistics.configuration.pending_changes(),
         members_seen: statistics.configuration.members_seen() as u64,
         rejected_peers: statistics.refusals.rejected_peers(now),
-        certificate_expires_s: connections.tls.and_then(|tls| tls.certificate_expires_s),
-        peer_certificate_expires_s: connections.peer_certificate_expires_s,
-        ..NodeReport::default()
+        ..figures
     };
+    let heavy = heaviest(&statistics.requests.hot_keys, LIST_LEN, now);
     let sampled = statistics.forecast.results();
     let lists = ActivityLists {
         hot_keys: heavy.keys,
@@ -139,12 +103,7 @@ fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
         nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
-        join_troubles: overview.join_troubles.iter().map(ToString::to_string).collect(),
-        wait_reason: overview.wait_reason.map(Into::into),
-        waits_for: overview.waits_for.iter().map(ToString::to_string).collect(),
-        refuses_writes: statistics.authority.lacks_write_quorum(),
-        progress_steps: progress_steps(statistics),
-        transfers_paused: statistics.repairs.transfers.is_paused(),
+        progress_steps: statistics.progress_steps(),
         ..report
     }
 }
@@ -194,107 +153,4 @@ pub(crate) fn of_item(statistics: &Statistics, key: &[u8], now: Timestamp) -> Op
             value_bytes: found.value_len() as u64,
         }
     })
-}
-
-/// The difference between two samples.
-struct Recent {
-    seconds: f64,
-    clients: Sums,
-    peers: Sums,
-    rebalance_steps: u64,
-    before: StoreStats,
-    after: StoreStats,
-    namespaces: Vec<NamespaceTotals>,
-    latencies: Vec<CommandLatencies>,
-}
-
-impl Recent {
-    /// The change since the oldest sample that is kept. A node that has just started counts as one
-    /// without requests.
-    fn of(statistics: &Statistics, after: &CounterSample) -> Self {
-        let before = statistics.recent.before(after.at).unwrap_or_else(|| after.clone());
-        let pairs = after.latencies.iter().zip(&before.latencies);
-        let latencies = pairs.map(|(after, before)| CommandLatencies {
-            sum: after.sum.since(&before.sum),
-            ..*after
-        });
-        Self {
-            seconds: after.at.saturating_sub(before.at).as_secs_f64().max(0.1),
-            clients: after.clients.since(&before.clients),
-            peers: after.peers.since(&before.peers),
-            rebalance_steps: after.rebalance_steps.saturating_sub(before.rebalance_steps),
-            before: before.store,
-            after: after.store,
-            namespaces: after
-                .namespaces
-                .iter()
-                .zip(&before.namespaces)
-                .map(|(after, before)| after.since(before))
-                .collect(),
-            latencies: latencies.collect(),
-        }
-    }
-
-    fn rate(&self, count: u64) -> f64 {
-        count as f64 / self.seconds
-    }
-
-    fn store_rate(&self, count: impl Fn(&StoreStats) -> u64) -> f64 {
-        self.rate(count(&self.after).saturating_sub(count(&self.before)))
-    }
-
-    /// What the node executed for its own clients and for those of other nodes.
-    fn executed(&self, count: impl Fn(&Sums) -> u64, forwarded: u64) -> u64 {
-        count(&self.clients).saturating_sub(forwarded) + count(&self.peers)
-    }
-
-    fn executed_per_s(&self) -> f64 {
-        self.rate(self.executed(Sums::requests, self.clients.requests_forwarded))
-    }
-
-    fn executed_hit_ratio(&self) -> Option<f64> {
-        let forwarded = self.clients.reads_forwarded + self.clients.touches_forwarded;
-        let reads = self.executed(|sums| sums.cmd_get + sums.cmd_touch, forwarded);
-        let hits =
-            self.executed(|sums| sums.get_hits + sums.touch_hits, self.clients.hits_forwarded);
-        (reads > 0).then(|| (hits as f64 / reads as f64).min(1.0))
-    }
-
-    fn latencies(&self) -> Vec<Latency> {
-        let used = self.latencies.iter().filter(|group| group.sum.count() > 0);
-        let latencies = used.map(|CommandLatencies { command, path, sum }| {
-            Latency::new(command, path.name(), self.rate(sum.count()), sum.buckets.0.to_vec())
-        });
-        latencies.collect()
-    }
-
-    fn traffic(&self) -> Traffic {
-        let sums = &self.clients;
-        Traffic {
-            requests_per_s: self.rate(sums.requests()),
-            errors_per_s: self.rate(sums.errors()),
-            reads_per_s: self.rate(sums.cmd_get + sums.get_errors),
-            hits_per_s: self.rate(sums.get_hits),
-            replica_reads_per_s: self.rate(sums.reads_from_replica),
-            mirror_reads_per_s: self.rate(sums.reads_from_mirror),
-            forwarded_reads_per_s: self.rate(sums.reads_forwarded + sums.get_errors),
-            revalidated_reads_per_s: self.rate(sums.reads_revalidated),
-            evictions_per_s: self.store_rate(|store| store.evicted),
-            bytes_per_s: self.rate(sums.bytes_read + sums.bytes_written),
-            ..Traffic::default()
-        }
-    }
-
-    fn misses(&self) -> Misses {
-        Misses {
-            absent_per_s: self.store_rate(|store| store.misses.absent),
-            expired_per_s: self.store_rate(|store| store.misses.expired),
-            evicted_per_s: self.store_rate(|store| store.misses.evicted),
-            flushed_per_s: self.store_rate(|store| store.misses.flushed),
-            // No node executes reads whose owners are all down.
-            lost_per_s: self.store_rate(|store| store.misses.lost)
-                + self.rate(self.clients.failures_as_misses),
-            unknown_per_s: 0.0,
-        }
-    }
 }

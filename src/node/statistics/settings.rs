@@ -4,13 +4,14 @@ use crate::statistics::Statistics;
 use ringcached_connections::OverLimit;
 use ringcached_credentials::{ClientCertificates, TlsVersion};
 use ringcached_frontend::{Binding, StatsWriter};
+use ringcached_store::{FlashPolicy, StoreFlash};
 use std::path::PathBuf;
 
 pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     listening(statistics, report);
     serving(statistics, report);
     memory(statistics, report);
-    super::flash::settings(statistics, report);
+    flash(statistics, report);
     tls(statistics, report);
     report.all("num_napi_ids 0 memory_file (null) client_flags_size 4");
     limits(statistics, report);
@@ -89,6 +90,20 @@ fn memory(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     report.stat("worker_logbuf_size", 65_536);
     report.stat("read_buf_mem_limit", settings.buffers_bytes);
     report.all("track_sizes no inline_ascii_response no");
+}
+
+/// Adds extstore's lines. Those that mean nothing here have memcached's defaults.
+fn flash(statistics: &Statistics, report: &mut StatsWriter<'_>) {
+    let in_memcached = FlashPolicy { recache_rate: 2000, ..FlashPolicy::default() };
+    let policy = statistics.store.flash().map_or(in_memcached, StoreFlash::policy);
+    report.stat("ext_item_size", policy.item_size);
+    report.stat("ext_item_age", policy.item_age_s.unwrap_or(u32::MAX));
+    report.stat("ext_low_ttl", 0);
+    report.stat("ext_recache_rate", policy.recache_rate);
+    report.all(
+        "ext_wbuf_size 4194304 ext_compact_under 0 ext_drop_under 0 ext_max_sleep 1000000 \
+         ext_max_frag 0.80 slab_automove_freeratio 0.010 ext_drop_unread no",
+    );
 }
 
 fn tls(statistics: &Statistics, report: &mut StatsWriter<'_>) {

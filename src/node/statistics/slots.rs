@@ -9,13 +9,13 @@ use ringcached_ring::{Node, NodeId};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlotSummary {
     /// The number of slots.
-    pub(crate) slots: u32,
+    pub(crate) slots: u64,
     /// Slots with fewer complete copies than the cluster keeps.
-    pub(crate) too_few_copies: u32,
+    pub(crate) too_few_copies: u64,
     /// Slots without a live copy.
-    pub(crate) without_copy: u32,
+    pub(crate) without_copy: u64,
     /// For each node of the view: the slots whose first owner it is, and all that it owns.
-    pub(crate) owned: Vec<(u32, u32)>,
+    pub(crate) owned: Vec<(u64, u64)>,
 }
 
 impl SlotSummary {
@@ -27,17 +27,22 @@ impl SlotSummary {
         for owners in view.read_table().slots() {
             for (place, owner) in owners.iter().enumerate() {
                 let (first, all) = &mut summary.owned[usize::from(owner)];
-                *first += u32::from(place == 0);
+                *first += u64::from(place == 0);
                 *all += 1;
             }
             let live = owners.iter().filter(|&owner| view.roster().keeps_copies(owner)).count();
             // An owner that is still catching up lacks part of the slot.
             let complete = owners.iter().filter(|&owner| view.roster().executes(owner)).count();
             summary.slots += 1;
-            summary.too_few_copies += u32::from(complete < copies);
-            summary.without_copy += u32::from(live == 0);
+            summary.too_few_copies += u64::from(complete < copies);
+            summary.without_copy += u64::from(live == 0);
         }
         summary
+    }
+
+    /// The slots whose first owner a node is, and all that it owns.
+    pub(crate) fn owned_by(&self, node: NodeId, view: &ClusterView) -> (u64, u64) {
+        view.roster().index_of(node).map_or((0, 0), |index| self.owned[usize::from(index)])
     }
 }
 

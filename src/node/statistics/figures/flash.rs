@@ -1,0 +1,135 @@
+//! The figures of the flash tier. `stats` has them under the names of memcached's extstore.
+
+use crate::statistics::sink::{Metric, Sink};
+use crate::statistics::snapshot::NodeSnapshot;
+use ringcached_flash::{DiskFault, FlashStats};
+use ringcached_report::FlashReport;
+use ringcached_store::FlashItemStats;
+
+/// The log has no pages, so `stats` divides it into those of extstore's default size.
+const PAGE_BYTES: u64 = 64 << 20;
+
+const SECONDS_PER_DAY: f64 = 86_400.0;
+
+const READS: Metric =
+    Metric::counter("ringcached_flash_reads_total", "Values asked of the flash file, by outcome");
+const VALUES: Metric = Metric::counter(
+    "ringcached_flash_values_total",
+    "Values that went to flash, came back to memory, were evicted from flash, or were refused \
+     because the disk was behind",
+);
+
+pub(super) fn declare(
+    node: &NodeSnapshot<'_>,
+    log: &FlashStats,
+    out: &mut Sink<'_, '_>,
+) -> FlashReport {
+    let config = node.statistics.settings.flash.as_ref();
+    let days = node.uptime_s().max(1) as f64 / SECONDS_PER_DAY;
+    let mut json = FlashReport {
+        path: config.map(|config| config.path.display().to_string()).unwrap_or_default(),
+        written_bytes_per_day: log.written_bytes as f64 / days,
+        fault: log.trouble.as_ref().map(ToString::to_string),
+        ..FlashReport::default()
+    };
+    reads(log, &node.store.flash, out);
+    pages(log, out);
+    values(log, &node.store.flash, out, &mut json);
+    disk(log, out);
+    json
+}
+
+fn reads(log: &FlashStats, items: &FlashItemStats, out: &mut Sink<'_, '_>) {
+    let missed = log.failed_reads + log.corrupt_reads;
+    out.stat("get_extstore", log.reads + missed);
+    out.constants("get_aborted_extstore 0 get_oom_extstore 0");
+    out.figure(items.promoted)
+        .stat("recache_from_extstore")
+        .labels(&[("event", "promoted")])
+        .metric(VALUES);
+    out.stat("miss_from_extstore", missed);
+    out.figure(log.failed_reads).labels(&[("outcome", "failed")]).metric(READS);
+    out.figure(log.corrupt_reads)
+        .stat("badcrc_from_extstore")
+        .labels(&[("outcome", "corrupt")])
+        .metric(READS);
+}
+
+/// There is no compaction, so its counters stay at zero.
+fn pages(log: &FlashStats, out: &mut Sink<'_, '_>) {
+    let pages = log.capacity.div_ceil(PAGE_BYTES);
+    let used = log.used_bytes.div_ceil(PAGE_BYTES);
+    let written = log.written_bytes.div_ceil(PAGE_BYTES);
+    out.constants(
+        "extstore_memory_pressure 0.00 extstore_compact_lost 0 extstore_compact_rescues 0 \
+         extstore_compact_resc_cold 0 extstore_compact_resc_old 0 extstore_compact_skipped 0",
+    );
+    out.stat("extstore_page_allocs", written);
+    out.stat("extstore_page_evictions", written.saturating_sub(pages));
+    out.constants("extstore_page_reclaims 0");
+    out.stat("extstore_pages_free", pages - used);
+    out.stat("extstore_pages_used", used);
+}
+
+fn values(
+    log: &FlashStats,
+    items: &FlashItemStats,
+    out: &mut Sink<'_, '_>,
+    json: &mut FlashReport,
+) {
+    out.figure(items.evicted)
+        .stat("extstore_objects_evicted")
+        .labels(&[("event", "evicted")])
+        .metric(VALUES);
+    out.figure(log.reads)
+        .stat("extstore_objects_read")
+        .labels(&[("outcome", "read")])
+        .metric(READS);
+    out.figure(log.appended)
+        .stat("extstore_objects_written")
+        .labels(&[("event", "stored")])
+        .metric(VALUES);
+    out.figure(log.refused).labels(&[("event", "refused")]).metric(VALUES);
+    out.figure(items.items)
+        .stat("extstore_objects_used")
+        .json(&mut json.items)
+        .gauge("ringcached_flash_items", "Items whose values are on flash");
+    out.stat("extstore_bytes_evicted", items.evicted_bytes);
+    out.figure(log.written_bytes).stat("extstore_bytes_written").counter(
+        "ringcached_flash_written_bytes_total",
+        "Bytes written to the flash file, which is what wears the disk",
+    );
+    out.figure(log.read_bytes)
+        .stat("extstore_bytes_read")
+        .counter("ringcached_flash_read_bytes_total", "Size of the values read from flash");
+    out.figure(items.bytes)
+        .stat("extstore_bytes_used")
+        .json(&mut json.used_bytes)
+        .gauge("ringcached_flash_used_bytes", "Size of the values on flash");
+    out.stat("extstore_bytes_fragmented", log.used_bytes.saturating_sub(items.bytes));
+    out.figure(log.capacity)
+        .stat("extstore_limit_maxbytes")
+        .json(&mut json.limit_bytes)
+        .gauge("ringcached_flash_limit_bytes", "Size of the flash file");
+}
+
+fn disk(log: &FlashStats, out: &mut Sink<'_, '_>) {
+    out.figure(log.pending_reads)
+        .stat("extstore_io_queue")
+        .gauge("ringcached_flash_pending_reads", "Reads that wait for the disk");
+    out.figure(log.queued_bytes).gauge(
+        "ringcached_flash_queued_bytes",
+        "Memory of the values that wait to be written to flash",
+    );
+    out.figure(log.failed_writes).counter(
+        "ringcached_flash_failed_writes_total",
+        "Writes to the flash file that the disk has failed",
+    );
+    let worst = log.trouble.as_ref().map(|trouble| trouble.fault);
+    for fault in DiskFault::ALL {
+        out.figure(worst == Some(fault)).labels(&[("fault", fault.name())]).gauge(
+            "ringcached_flash_fault",
+            "1 for the worst fault of the disk in the last minute, and 0 for the others",
+        );
+    }
+}

@@ -1,0 +1,315 @@
+//! The figures of every node, in the order of memcached's `stats`.
+
+use super::flash;
+use crate::settings::BUILD;
+use crate::statistics::failures::failed_requests;
+use crate::statistics::sink::{Metric, Sink};
+use crate::statistics::snapshot::NodeSnapshot;
+use ringcached_access::RequestsPerS;
+use ringcached_frontend::VERSION;
+use ringcached_os::CpuTime;
+use ringcached_report::{Misses, NodeReport, Traffic};
+
+const REQUESTS: Metric = Metric::counter(
+    "ringcached_requests_total",
+    "Requests from this node's clients, by outcome, counting each key. The path label of \
+     ringcached_request_duration_seconds_count shows which ones involved other nodes",
+);
+const MISSES: Metric =
+    Metric::counter("ringcached_misses_total", "Reads that found nothing on this node, by reason");
+const MEMORY_USED: Metric = Metric::gauge(
+    "ringcached_memory_used_bytes",
+    "Memory used by items, including overhead, and by requests and replies in flight",
+);
+const MEMORY_LIMIT: Metric = Metric::gauge(
+    "ringcached_memory_limit_bytes",
+    "Memory limit for items, and for requests and replies in flight",
+);
+const CERTIFICATE_EXPIRY: Metric = Metric::gauge(
+    "ringcached_certificate_expiry_timestamp_seconds",
+    "Expiry time of the certificate for clients or for other nodes, as a Unix timestamp",
+);
+const ITEMS_REMOVED: Metric = Metric::counter(
+    "ringcached_items_removed_total",
+    "Items removed by the node itself, by reason",
+);
+
+pub(in crate::statistics) fn declare(
+    node: &NodeSnapshot<'_>,
+    out: &mut Sink<'_, '_>,
+) -> NodeReport {
+    let mut json = NodeReport::default();
+    process(node, out, &mut json);
+    connections(node, out, &mut json);
+    requests(node, out, &mut json.traffic);
+    traffic(node, out, &mut json.traffic);
+    misses(node, out, &mut json.misses);
+    if let Some(flash) = node.statistics.store.flash() {
+        json.flash = Some(flash::declare(node, &flash.log().stats(), out));
+    }
+    memory(node, out, &mut json);
+    workers(node, out);
+    index(node, out);
+    log(node, out);
+    tls(node, out, &mut json);
+    out.constants("unexpected_napi_ids 0 round_robin_fallback 0");
+    items(node, out, &mut json);
+    json
+}
+
+fn process(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
+    let cpu = CpuTime::so_far();
+    out.stat("pid", std::process::id());
+    out.figure(node.uptime_s())
+        .stat("uptime")
+        .json(&mut json.uptime_s)
+        .gauge("ringcached_uptime_seconds", "Time since the node started");
+    out.stat("time", node.now.unix_s());
+    out.stat("version", VERSION);
+    out.figure(1.0)
+        .labels(&[("version", BUILD), ("memcached_version", VERSION)])
+        .gauge("ringcached_build_info", "Version of the node; always 1");
+    out.constants("libevent none");
+    out.stat("pointer_size", usize::BITS);
+    out.stat("rusage_user", format_args!("{:.6}", cpu.user.as_secs_f64()));
+    out.stat("rusage_system", format_args!("{:.6}", cpu.system.as_secs_f64()));
+    out.figure(node.statistics.delays.stalled_share(node.now)).json(&mut json.stalled_share).gauge(
+        "ringcached_stalled_ratio",
+        "Share of the last ten seconds in which the process did not get to run",
+    );
+}
+
+fn connections(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
+    let connections = &node.connections;
+    out.figure(node.statistics.settings.connections_max as u64)
+        .stat("max_connections")
+        .json(&mut json.connections_max)
+        .gauge("ringcached_connections_max", "Maximum number of client connections");
+    out.figure(connections.current)
+        .stat("curr_connections")
+        .json(&mut json.connections)
+        .gauge("ringcached_connections", "Open client connections");
+    out.figure(connections.total)
+        .stat("total_connections")
+        .counter("ringcached_connections_accepted_total", "Accepted client connections");
+    out.figure(connections.rejected).stat("rejected_connections").counter(
+        "ringcached_connections_rejected_total",
+        "Client connections rejected because of the limit",
+    );
+    out.stat("connection_structures", connections.current);
+    out.constants(
+        "response_obj_oom 0 response_obj_count 0 response_obj_bytes 0 read_buf_count 0 \
+         read_buf_bytes 0 read_buf_bytes_free 0",
+    );
+    out.figure(connections.read_buf_oom).stat("read_buf_oom").counter(
+        "ringcached_connections_out_of_memory_total",
+        "Client connections closed because they stalled while others waited for their memory",
+    );
+    out.figure(connections.pauses).counter(
+        "ringcached_connections_paused_total",
+        "Times that a client connection queued for the memory for a large request",
+    );
+    out.constants("reserved_fds 0");
+}
+
+fn requests(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut Traffic) {
+    let sums = &node.counts.clients;
+    let memcached = sums.as_in_memcached();
+    let of = |command, outcome| [("command", command), ("outcome", outcome)];
+    out.figure(memcached.cmd_get).stat("cmd_get").rate(&mut json.reads_per_s);
+    out.stat("cmd_set", memcached.cmd_set);
+    out.figure(sums.cmd_set).labels(&of("set", "done")).metric(REQUESTS);
+    out.figure(sums.failed_writes()).labels(&of("set", "error")).metric(REQUESTS);
+    out.stat("cmd_flush", sums.cmd_flush);
+    out.figure(sums.flushes)
+        .counter("ringcached_flushes_total", "Times a client flushed the cache");
+    out.stat("cmd_touch", memcached.cmd_touch);
+    out.stat("cmd_meta", sums.cmd_meta);
+    out.figure(sums.get_hits)
+        .stat("get_hits")
+        .rate(&mut json.hits_per_s)
+        .labels(&of("get", "hit"))
+        .metric(REQUESTS);
+    out.stat("get_misses", memcached.get_misses);
+    out.figure(sums.get_misses).labels(&of("get", "miss")).metric(REQUESTS);
+    out.figure(sums.get_errors).labels(&of("get", "error")).metric(REQUESTS);
+    out.stat("get_expired", node.store.reads_expired);
+    out.stat("get_flushed", node.store.reads_flushed);
+    for (name, misses, hits, errors) in [
+        ("delete", sums.delete_misses, sums.delete_hits, sums.delete_errors),
+        ("incr", sums.incr_misses, sums.incr_hits, sums.incr_errors),
+        ("decr", sums.decr_misses, sums.decr_hits, sums.decr_errors),
+    ] {
+        let misses = out.figure(misses).stat(format_args!("{name}_misses"));
+        misses.labels(&of(name, "miss")).metric(REQUESTS);
+        out.figure(hits)
+            .stat(format_args!("{name}_hits"))
+            .labels(&of(name, "hit"))
+            .metric(REQUESTS);
+        out.figure(errors).labels(&of(name, "error")).metric(REQUESTS);
+    }
+    out.stat("cas_misses", sums.cas_misses);
+    out.stat("cas_hits", sums.cas_hits);
+    out.stat("cas_badval", sums.cas_badval);
+    out.figure(sums.touch_hits).stat("touch_hits").labels(&of("touch", "hit")).metric(REQUESTS);
+    out.stat("touch_misses", memcached.touch_misses);
+    out.figure(sums.touch_misses).labels(&of("touch", "miss")).metric(REQUESTS);
+    out.figure(sums.touch_errors).labels(&of("touch", "error")).metric(REQUESTS);
+}
+
+/// The totals of all commands, and their failures.
+fn traffic(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut Traffic) {
+    let sums = &node.counts.clients;
+    out.figure(sums.requests()).rate(&mut json.requests_per_s);
+    out.figure(sums.errors()).rate(&mut json.errors_per_s);
+    for (reason, failed) in failed_requests(sums) {
+        out.figure(failed).labels(&[("reason", reason.name())]).counter(
+            "ringcached_requests_failed_total",
+            "Failed requests from this node's clients, by reason",
+        );
+    }
+    out.stat("store_too_large", sums.store_too_large);
+    out.stat("store_no_memory", sums.store_no_memory);
+    out.stat("auth_cmds", sums.auth_cmds);
+    out.stat("auth_errors", sums.auth_errors);
+    let has_users = node.statistics.settings.users.is_some();
+    if has_users || node.statistics.rates.requests_per_s() != RequestsPerS::default() {
+        out.stat("rate_limited", sums.rate_limited);
+    }
+    if has_users {
+        out.stat("requests_denied", sums.requests_denied);
+    }
+    for (name, direction, bytes) in
+        [("bytes_read", "received", sums.bytes_read), ("bytes_written", "sent", sums.bytes_written)]
+    {
+        out.figure(bytes)
+            .stat(name)
+            .labels(&[("direction", direction)])
+            .counter("ringcached_client_bytes_total", "Bytes exchanged with clients");
+    }
+    out.figure(sums.bytes_read + sums.bytes_written).rate(&mut json.bytes_per_s);
+}
+
+fn misses(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut Misses) {
+    let misses = &node.counts.misses;
+    for (reason, count, field) in [
+        ("absent", misses.absent, &mut json.absent_per_s),
+        ("expired", misses.expired, &mut json.expired_per_s),
+        ("evicted", misses.evicted, &mut json.evicted_per_s),
+        ("flushed", misses.flushed, &mut json.flushed_per_s),
+    ] {
+        out.figure(count).rate(field).labels(&[("reason", reason)]).metric(MISSES);
+    }
+    out.figure(misses.lost).labels(&[("reason", "lost")]).metric(MISSES);
+    // A report explains all misses of the clients, and no node executes reads whose owners are all down.
+    out.figure(misses.lost + node.counts.clients.failures_as_misses).rate(&mut json.lost_per_s);
+}
+
+fn memory(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
+    let statistics = node.statistics;
+    let items = &[("use", "items")];
+    out.figure(statistics.memory.limit_bytes())
+        .stat("limit_maxbytes")
+        .json(&mut json.memory.limit_bytes)
+        .labels(items)
+        .metric(MEMORY_LIMIT);
+    out.figure(node.store.memory)
+        .json(&mut json.memory.used_bytes)
+        .labels(items)
+        .metric(MEMORY_USED);
+    let buffers = &[("use", "buffers")];
+    let used = statistics.connections.as_ref().map_or(0, |lines| lines.server.budget.used());
+    out.figure(statistics.settings.buffers_bytes as u64).labels(buffers).metric(MEMORY_LIMIT);
+    out.figure(used as u64).labels(buffers).metric(MEMORY_USED);
+}
+
+fn workers(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
+    let connections = &node.connections;
+    out.stat("accepting_conns", u8::from(connections.accepting));
+    out.stat("listen_disabled_num", connections.listen_disabled);
+    out.stat("time_in_listen_disabled_us", connections.accept_paused_us);
+    out.figure(node.statistics.settings.threads as u64)
+        .stat("threads")
+        .gauge("ringcached_workers_max", "Maximum number of worker threads (`-t`)");
+    out.figure(connections.workers_in_use)
+        .gauge("ringcached_workers_in_use", "Worker threads that the clients' load needs now");
+    out.figure(connections.moves).counter(
+        "ringcached_connections_moved_total",
+        "Times that a client connection moved to another worker thread",
+    );
+    out.stat("conn_yields", connections.yields);
+    if node.statistics.settings.idle_timeout_s > 0 {
+        out.stat("idle_kicks", connections.idle_kicks);
+    }
+}
+
+fn index(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
+    // The smallest power of two that holds the index, in words of eight bytes.
+    let words = (node.store.index_bytes / 8).max(1).next_power_of_two();
+    out.stat("hash_power_level", words.trailing_zeros());
+    out.stat("hash_bytes", node.store.index_bytes);
+    out.constants(
+        "hash_is_expanding 0 slab_reassign_rescues 0 slab_reassign_chunk_rescues 0 \
+         slab_reassign_inline_reclaim 0 slab_reassign_busy_items 0 slab_reassign_busy_deletes 0 \
+         slab_reassign_busy_nomem 0 slab_reassign_last_busy_status none slab_reassign_running 0 \
+         slabs_moved 0 lru_crawler_running 0 lru_crawler_starts 0 lru_maintainer_juggles 0 \
+         malloc_fails 0",
+    );
+}
+
+fn log(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
+    let watch = node.statistics.watch.count();
+    out.constants("log_worker_dropped 0");
+    out.stat("log_worker_written", watch.sent + watch.skipped);
+    out.stat("log_watcher_skipped", watch.skipped);
+    out.stat("log_watcher_sent", watch.sent);
+    out.stat("log_watchers", watch.watchers);
+}
+
+fn tls(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
+    let Some(lines) = &node.statistics.connections else { return };
+    if let Some(tls) = &lines.tls {
+        out.stat("ssl_handshake_errors", node.connections.handshake_errors);
+        out.stat("ssl_proto_errors", node.connections.tls_errors);
+        out.stat("time_since_server_cert_refresh", tls.age().as_secs());
+        out.figure(tls.expires_s())
+            .json(&mut json.certificate_expires_s)
+            .labels(&[("use", "clients")])
+            .metric(CERTIFICATE_EXPIRY);
+    }
+    if let Some(certificates) = &lines.peers {
+        out.figure(certificates.expires_s())
+            .json(&mut json.peer_certificate_expires_s)
+            .labels(&[("use", "nodes")])
+            .metric(CERTIFICATE_EXPIRY);
+    }
+}
+
+fn items(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
+    let store = &node.store;
+    out.stat("bytes", store.bytes);
+    out.figure(store.items)
+        .stat("curr_items")
+        .json(&mut json.items)
+        .gauge("ringcached_items", "Items on this node, in memory or on flash");
+    out.stat("total_items", store.total_items);
+    out.constants("slab_global_page_pool 0");
+    out.stat("expired_unfetched", store.expired_unfetched);
+    out.stat("evicted_unfetched", store.evicted_unfetched);
+    out.constants("evicted_active 0");
+    out.stat("evictions", node.evictions_from_memory());
+    out.figure(node.counts.evicted)
+        .rate(&mut json.traffic.evictions_per_s)
+        .labels(&[("reason", "evicted")])
+        .metric(ITEMS_REMOVED);
+    out.figure(store.expired)
+        .stat("reclaimed")
+        .labels(&[("reason", "expired")])
+        .metric(ITEMS_REMOVED);
+    out.stat("crawler_reclaimed", store.crawled);
+    out.stat("crawler_items_checked", store.looked_at);
+    out.constants(
+        "lrutail_reflocked 0 moves_to_cold 0 moves_to_warm 0 moves_within_lru 0 direct_reclaims 0 \
+         lru_bumps_dropped 0",
+    );
+}

@@ -1,0 +1,98 @@
+//! The figures of each namespace.
+
+use crate::statistics::Statistics;
+use crate::statistics::sink::{Labels, Sink};
+use ringcached_namespace::{Namespace, NamespaceId, NamespaceTable};
+use ringcached_report::NamespaceReport;
+use ringcached_telemetry::NamespaceTotals;
+
+/// Not `namespace`, because Kubernetes adds that label.
+pub(super) const LABEL: &str = "cache_namespace";
+
+/// `totals` is what was counted under each namespace's number in the output's period.
+pub(super) fn declare(
+    statistics: &Statistics,
+    table: &NamespaceTable,
+    totals: &[NamespaceTotals],
+    out: &mut Sink<'_, '_>,
+) -> Vec<NamespaceReport> {
+    let owners = statistics.configuration.settings_in_force().copies;
+    let memory_bytes = statistics.store.memory_limit();
+    let declare = |(id, namespace): (NamespaceId, &Namespace)| {
+        let totals = &totals[id.index()];
+        let bounds = table.bounds(id, memory_bytes);
+        let policy = namespace.policy();
+        let mut json = NamespaceReport {
+            name: namespace.name().to_owned(),
+            definition: namespace.to_string(),
+            prefix: namespace.prefix().map(str::to_owned),
+            copies: policy.copies.among(owners),
+            when_full: policy.when_full.to_string(),
+            max_ttl_s: policy.ttl_s_max,
+            shortfall_bytes: policy.reserved_bytes(memory_bytes) - bounds.min,
+            ..NamespaceReport::default()
+        };
+        let labels = &[(LABEL, namespace.name())];
+        out.figure(bounds.min).json(&mut json.min_bytes).labels(labels).gauge(
+            "ringcached_namespace_min_bytes",
+            "Memory that this node guarantees a namespace",
+        );
+        out.figure(bounds.max).json(&mut json.max_bytes).labels(labels).gauge(
+            "ringcached_namespace_max_bytes",
+            "Memory that a namespace may take on this node, if it is limited",
+        );
+        if statistics.store.flash().is_some() {
+            out.figure(totals.stored.flash_bytes).json(&mut json.flash_bytes).labels(labels).gauge(
+                "ringcached_namespace_flash_bytes",
+                "Size of a namespace's values on this node's flash",
+            );
+        }
+        items(totals, labels, out, &mut json);
+        requests(totals, namespace.name(), out, &mut json);
+        json
+    };
+    table.iter().map(declare).collect()
+}
+
+fn items(
+    totals: &NamespaceTotals,
+    labels: &Labels<'_>,
+    out: &mut Sink<'_, '_>,
+    json: &mut NamespaceReport,
+) {
+    let stored = &totals.stored;
+    out.figure(stored.items).json(&mut json.items).labels(labels).gauge(
+        "ringcached_namespace_items",
+        "Items of a namespace on this node, replicas included",
+    );
+    out.figure(stored.bytes)
+        .json(&mut json.used_bytes)
+        .labels(labels)
+        .gauge("ringcached_namespace_used_bytes", "Memory that a namespace takes on this node");
+    out.figure(stored.evicted).rate(&mut json.evictions_per_s).labels(labels).counter(
+        "ringcached_namespace_evictions_total",
+        "Items of a namespace that were evicted to make room",
+    );
+    out.figure(stored.refused).rate(&mut json.refusals_per_s).labels(labels).counter(
+        "ringcached_namespace_refusals_total",
+        "Writes and copies that did not fit into a namespace's maximum",
+    );
+}
+
+fn requests(
+    totals: &NamespaceTotals,
+    name: &str,
+    out: &mut Sink<'_, '_>,
+    json: &mut NamespaceReport,
+) {
+    let NamespaceTotals { hits, misses, writes, errors, .. } = *totals;
+    for (result, count) in [("hit", hits), ("miss", misses), ("write", writes), ("error", errors)] {
+        out.figure(count).labels(&[(LABEL, name), ("result", result)]).counter(
+            "ringcached_namespace_requests_total",
+            "Requests of this node's clients, by the namespace of their key",
+        );
+    }
+    out.figure(hits).rate(&mut json.hits_per_s);
+    out.figure(hits + misses).rate(&mut json.reads_per_s);
+    out.figure(hits + misses + writes + errors).rate(&mut json.requests_per_s);
+}

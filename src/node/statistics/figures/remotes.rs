@@ -1,0 +1,61 @@
+//! The figures of the other regions and the old fleet. Their reports come from `ringcached-remotes`.
+
+use crate::statistics::sink::Sink;
+use crate::statistics::snapshot::NodeSnapshot;
+use ringcached_report::RemoteReport;
+use ringcached_telemetry::Sums;
+
+pub(super) fn declare(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) -> Vec<RemoteReport> {
+    let statistics = node.statistics;
+    let reports = statistics.remotes.reports(statistics.store.versions().version_time(node.now));
+    if statistics.remotes.has_targets() {
+        for report in &reports {
+            remote(report, out);
+        }
+        lookups(&node.counts.clients, out);
+    }
+    reports
+}
+
+pub(super) fn remote(report: &RemoteReport, out: &mut Sink<'_, '_>) {
+    let mut labels = vec![("remote", report.name.as_str())];
+    labels.extend(report.server.as_deref().map(|server| ("server", server)));
+    out.figure(report.error.is_none())
+        .labels(&labels)
+        .gauge("ringcached_remote_up", "Whether this node can deliver invalidations to a remote");
+    out.figure(report.backlog)
+        .labels(&labels)
+        .gauge("ringcached_remote_backlog", "Invalidations that this node has yet to deliver");
+    out.figure(report.lag_s).labels(&labels).gauge(
+        "ringcached_remote_lag_seconds",
+        "Age of the oldest invalidation that this node has yet to deliver",
+    );
+    out.figure(report.delivered)
+        .labels(&labels)
+        .counter("ringcached_remote_invalidations_total", "Invalidations delivered to a remote");
+    out.figure(report.flushes).labels(&labels).counter(
+        "ringcached_remote_flushes_total",
+        "Flushes sent to a remote, after a flush_all or because invalidations were lost",
+    );
+    if let Some(lag_s) = report.inbound_lag_s {
+        out.figure(lag_s).labels(&labels).gauge(
+            "ringcached_remote_inbound_lag_seconds",
+            "How far behind the invalidations from another region may be",
+        );
+        out.figure(report.drops).labels(&labels).counter(
+            "ringcached_remote_drops_total",
+            "Times this node dropped the keys shared with a region whose invalidations were overdue",
+        );
+    }
+}
+
+pub(super) fn lookups(sums: &Sums, out: &mut Sink<'_, '_>) {
+    out.figure(sums.lookups).counter(
+        "ringcached_remote_lookups_total",
+        "Keys without an item that were looked up in the old fleet",
+    );
+    out.figure(sums.lookups_imported).counter(
+        "ringcached_remote_lookups_imported_total",
+        "Lookups that brought an item over from the old fleet",
+    );
+}

@@ -1,0 +1,192 @@
+//! The words in which [the figures](super::figures) are declared, and the outputs that they go to.
+
+use metrics::{Key, Label};
+use ringcached_frontend::StatsWriter;
+use std::fmt::Display;
+
+/// The output that the figures are read for. It takes those that have a name in it, and ignores the rest.
+pub(super) enum Sink<'a, 'w> {
+    Stats(&'a mut StatsWriter<'w>),
+    Metrics(&'a mut Vec<MetricSeries>),
+    /// A report without rates.
+    Json,
+    /// A report whose rates cover this many seconds.
+    JsonWithRates(f64),
+}
+
+impl<'o, 'w> Sink<'o, 'w> {
+    /// Begins to declare a figure. It appears only under the names that it is then given.
+    pub(super) fn figure<T>(&mut self, value: T) -> Declaration<'_, 'o, 'w, T> {
+        Declaration { out: self, value, labels: &[] }
+    }
+
+    /// Declares a figure that only `stats` has.
+    pub(super) fn stat(&mut self, name: impl Display, value: impl Display) {
+        self.write_stat(&name, &value);
+    }
+
+    /// Declares constants for features of memcached that this node lacks: names, each with its value.
+    pub(super) fn constants(&mut self, constants: &str) {
+        if let Self::Stats(writer) = self {
+            writer.all(constants);
+        }
+    }
+
+    /// Not generic, so that a declaration compiles to little more than a call.
+    #[inline(never)]
+    fn write_stat(&mut self, name: &dyn Display, value: &dyn Display) {
+        if let Self::Stats(writer) = self {
+            writer.stat(name, value);
+        }
+    }
+
+    #[inline(never)]
+    fn add_series(&mut self, metric: Metric, labels: &Labels<'_>, value: Option<f64>) {
+        if let (Self::Metrics(all), Some(value)) = (self, value) {
+            all.push(MetricSeries::new(metric, labels, value));
+        }
+    }
+}
+
+/// A value that is being given its names. The metric comes last.
+pub(super) struct Declaration<'a, 'o, 'w, T> {
+    out: &'a mut Sink<'o, 'w>,
+    value: T,
+    labels: &'a Labels<'a>,
+}
+
+impl<'a, T: Copy> Declaration<'a, '_, '_, T> {
+    /// Names it in `stats`, where lines come in the order of their declarations.
+    pub(super) fn stat(self, name: impl Display) -> Self
+    where
+        T: Display,
+    {
+        self.out.stat(name, self.value);
+        self
+    }
+
+    /// Puts it into this field of a report.
+    pub(super) fn json(self, field: &mut T) -> Self {
+        *field = self.value;
+        self
+    }
+
+    /// Tells it from the other series of its metric.
+    pub(super) fn labels(self, labels: &'a Labels<'a>) -> Self {
+        Self { labels, ..self }
+    }
+}
+
+impl<T: Number> Declaration<'_, '_, '_, T> {
+    /// Makes it a series of a metric that several declarations share.
+    pub(super) fn metric(self, metric: Metric) {
+        self.out.add_series(metric, self.labels, self.value.number());
+    }
+
+    pub(super) fn counter(self, name: &'static str, help: &'static str) {
+        self.metric(Metric::counter(name, help));
+    }
+
+    pub(super) fn gauge(self, name: &'static str, help: &'static str) {
+        self.metric(Metric::gauge(name, help));
+    }
+}
+
+impl Declaration<'_, '_, '_, u64> {
+    /// Puts its rate per second into this field of a report. The figure must count only the output's
+    /// period, as [`PeriodCounts`](super::snapshot::PeriodCounts) do.
+    pub(super) fn rate(self, field: &mut f64) -> Self {
+        if let Sink::JsonWithRates(seconds) = *self.out {
+            *field = self.value as f64 / seconds;
+        }
+        self
+    }
+}
+
+impl Declaration<'_, '_, '_, bool> {
+    /// Names it in `stats`, with the value `yes` or `no`.
+    pub(super) fn yes_no(self, name: impl Display) -> Self {
+        self.out.stat(name, if self.value { "yes" } else { "no" });
+        self
+    }
+}
+
+/// Names of labels, with their values.
+pub(super) type Labels<'a> = [(&'static str, &'a str)];
+
+/// What all series of a metric have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Metric {
+    pub(super) kind: MetricKind,
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MetricKind {
+    /// A whole number that only grows.
+    Counter,
+    Gauge,
+}
+
+impl Metric {
+    pub(super) const fn counter(name: &'static str, help: &'static str) -> Self {
+        Self { kind: MetricKind::Counter, name, help }
+    }
+
+    pub(super) const fn gauge(name: &'static str, help: &'static str) -> Self {
+        Self { kind: MetricKind::Gauge, name, help }
+    }
+}
+
+/// The value of a metric for one set of labels.
+#[derive(Debug)]
+pub(super) struct MetricSeries {
+    pub(super) metric: Metric,
+    /// The metric's name with the labels.
+    pub(super) key: Key,
+    pub(super) value: f64,
+}
+
+impl MetricSeries {
+    pub(super) fn new(metric: Metric, labels: &Labels<'_>, value: f64) -> Self {
+        let labels = labels.iter().map(|&(name, value)| Label::new(name, value.to_owned()));
+        Self { metric, key: Key::from_parts(metric.name, labels.collect::<Vec<_>>()), value }
+    }
+}
+
+/// A value that a metric can have.
+pub(super) trait Number: Copy {
+    /// None if the value is unknown, so that there is no series.
+    fn number(self) -> Option<f64>;
+}
+
+impl Number for f64 {
+    fn number(self) -> Option<f64> {
+        Some(self)
+    }
+}
+
+impl Number for u64 {
+    fn number(self) -> Option<f64> {
+        Some(self as f64)
+    }
+}
+
+impl Number for i64 {
+    fn number(self) -> Option<f64> {
+        Some(self as f64)
+    }
+}
+
+impl Number for bool {
+    fn number(self) -> Option<f64> {
+        Some(self.into())
+    }
+}
+
+impl<T: Number> Number for Option<T> {
+    fn number(self) -> Option<f64> {
+        self?.number()
+    }
+}
