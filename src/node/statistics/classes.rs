@@ -26,7 +26,7 @@ pub(super) fn items(node: &NodeSnapshot<'_>, report: &mut StatsWriter<'_>) {
     // The age of the oldest item is not tracked; the node's uptime bounds it.
     stat("age", node.uptime_s());
     stat("mem_requested", figures.bytes);
-    stat("evicted", figures.evicted);
+    stat("evicted", node.evictions_from_memory());
     stat("evicted_nonzero", 0);
     stat("evicted_time", 0);
     stat("outofmemory", node.counts.clients.store_no_memory);
@@ -72,4 +72,26 @@ pub(super) fn slabs(node: &NodeSnapshot<'_>, report: &mut StatsWriter<'_>) {
     stat("touch_hits", sums.touch_hits);
     report.stat("active_slabs", 1);
     report.stat("total_malloced", figures.memory);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::node_of;
+    use ringcached_replication::testing::START_MS;
+    use ringcached_ring::NodeId;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    #[test]
+    fn evictions_from_flash_are_left_out_as_in_memcached() {
+        let parts = node_of(&[NodeId(0)], &Arc::new(AtomicU64::new(START_MS)));
+        let mut node = NodeSnapshot::take(&parts.statistics, parts.statistics.clock.now());
+        node.store.items = 1;
+        node.store.evicted = 5;
+        node.store.flash.evicted = 3;
+        let mut text = Vec::new();
+        items(&node, &mut StatsWriter::lines(&mut text));
+        assert!(str::from_utf8(&text).unwrap().contains("STAT items:1:evicted 2\r\n"));
+    }
 }
