@@ -71,12 +71,10 @@ mod tests {
 
     #[test]
     fn the_corpus_passes() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let files =
-            |name: &str| fs::read_dir(folder.join(name)).unwrap().map(|file| file.unwrap().path());
-        for program in files("targets") {
-            let target = program.file_stem().unwrap().to_str().unwrap();
-            for input in files(&format!("corpus/{target}")) {
+        let files = |folder: &Path| fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
+        for folder in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")) {
+            let target = folder.file_name().unwrap().to_str().unwrap();
+            for input in files(&folder) {
                 let outcome =
                     std::panic::catch_unwind(|| super::run(target, &fs::read(&input).unwrap()));
                 assert!(outcome.is_ok(), "{}", input.display());

@@ -1,6 +1,0 @@
-//! Runs `../remote.rs` under libFuzzer.
-
-#![no_main]
-
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|input: &[u8]| ringcached_fuzz::run("remote", input));
