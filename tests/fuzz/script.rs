@@ -14,7 +14,7 @@ const STEPS_MAX: usize = 150;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// `t`, once for each byte after it: time passes, and messages are delivered.
+    /// `t`, once for each dot after it: time passes, and messages are delivered.
     Tick,
     /// `m`: the first node gets this message from the second.
     Message(&'a [u8]),
@@ -37,7 +37,10 @@ pub(crate) struct Damage<'a> {
 pub(crate) fn steps(input: &[u8]) -> impl Iterator<Item = Step<'_>> {
     let steps = crate::split(input, b"\n#").filter_map(|step| {
         Some(match step {
-            [b't', ticks @ ..] => repeat_n(Step::Tick, ticks.len()),
+            // If any byte counted, most mutations would turn some message into a hundred slow ticks.
+            [b't', rest @ ..] => {
+                repeat_n(Step::Tick, rest.iter().take_while(|&&byte| byte == b'.').count())
+            }
             [b'm', message @ ..] => repeat_n(Step::Message(message), 1),
             &[b'd', kind, offset, ref bytes @ ..] => {
                 repeat_n(Step::Damage(Damage { kind, offset, bytes }), 1)
