@@ -24,7 +24,8 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{LocalSet, spawn_local, yield_now};
+use tokio::task::{JoinSet, LocalSet, spawn_local, yield_now};
+use xxhash_rust::xxh3::xxh3_64;
 
 const FORGERY: &[u8] = b"<NODE>";
 const PASSWORD: &str = "pw";
@@ -57,7 +58,12 @@ struct Outcome {
 
 pub(crate) fn check(input: &[u8]) {
     let Some(case) = Case::read(input) else { return };
-    for piece in [usize::MAX, case.piece] {
+    let mut pieces = vec![usize::MAX, case.piece];
+    // Starting a proxy is most of an input's cost, so the fuzzer tries only one of the two, by the input's hash.
+    if cfg!(fuzzing) {
+        pieces.remove(xxh3_64(input) as usize % 2);
+    }
+    for piece in pieces {
         // The proxy's clock is real, so an absolute expiry differs if a second ends meanwhile.
         if case.difference(piece).is_some()
             && let Some((of_node, of_proxy)) = case.difference(piece)
@@ -173,10 +179,27 @@ fn values(node: &SmallNode) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 async fn accept(listener: TcpListener, node: Rc<SmallNode>, forgery: Rc<Cell<Option<Vec<u8>>>>) {
+    let mut connections = JoinSet::new();
     loop {
-        let (stream, _) = listener.accept().await.unwrap();
-        spawn_local(serve(stream, Connection::open(&node), Rc::clone(&forgery)));
+        tokio::select! {
+            biased;
+            accepted = listener.accept() => {
+                let (stream, _) = accepted.unwrap();
+                connections.spawn_local(serve(stream, Connection::open(&node), Rc::clone(&forgery)));
+            }
+            Some(ended) = connections.join_next() => {
+                // An idle link would otherwise keep the proxy waiting until its next ping, a second later.
+                if matches!(ended, Ok(Ok(Served::Forgery))) {
+                    connections.abort_all();
+                }
+            }
+        }
     }
+}
+
+enum Served {
+    Replies,
+    Forgery,
 }
 
 /// Serves a connection of the proxy. It hangs up after a forgery, and after the start of a watch.
@@ -184,7 +207,7 @@ async fn serve(
     mut stream: TcpStream,
     mut connection: Connection,
     forgery: Rc<Cell<Option<Vec<u8>>>>,
-) -> io::Result<()> {
+) -> io::Result<Served> {
     stream.set_nodelay(true)?;
     // Otherwise closed connections would soon take all ports.
     stream.set_zero_linger()?;
@@ -195,7 +218,8 @@ async fn serve(
             // The node is gone for good.
             forgery.set(Some(Vec::new()));
             stream.write_all(&forged).await?;
-            break;
+            stream.shutdown().await?;
+            return Ok(Served::Forgery);
         }
         connection.send(&input);
         while !connection.replies.is_empty() {
@@ -208,7 +232,8 @@ async fn serve(
         is_first = false;
         input.clear();
     }
-    stream.shutdown().await
+    stream.shutdown().await?;
+    Ok(Served::Replies)
 }
 
 #[test]
