@@ -35,6 +35,8 @@ fn play(script: &[u8]) -> Members {
             Step::Damage(damage) => network.damage.push(damage),
             Step::Request(datagram) => check_forgery(datagram),
             Step::Partition => network.is_partitioned = !network.is_partitioned,
+            // Gossip finds an outage by itself, and has no values.
+            Step::Outage | Step::Flash(_) => {}
         }
         while let Some(event) = network.agents[0].poll_event() {
             members.apply(&event, network.now);

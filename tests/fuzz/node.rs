@@ -4,6 +4,7 @@ use ringcached_client::ClientBuilder;
 use ringcached_cluster::{ClusterView, NodeInfo, NodeState, Seeds};
 use ringcached_control::SavedMembers;
 use ringcached_control::{Controller, ControllerConfig, DiscoveryScope};
+use ringcached_flash::Flash;
 use ringcached_gossip::GossipConfig;
 use ringcached_node::testing::{NodeHost, NodeParts};
 use ringcached_node::{Remote, RemoteKind, RemotesConfig, Settings};
@@ -12,7 +13,7 @@ use ringcached_recovery::epochs::EpochReport;
 use ringcached_replication::SharedView;
 use ringcached_replication::testing::{self, START_MS, clock_at};
 use ringcached_ring::{Layout, Node, NodeId, Ring};
-use ringcached_store::{FullWalk, Store, StoreConfig};
+use ringcached_store::{FlashPolicy, FlashTier, FullWalk, Store, StoreConfig};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ pub(crate) const START: Timestamp = Timestamp::from_unix_ms(START_MS);
 
 const MEMORY_BYTES: u64 = 8 << 20;
 const ITEM_BYTES_MAX: usize = 256 << 10;
+const FLASH_BYTES: u64 = 1 << 20;
 
 pub(crate) struct SmallNode {
     pub(crate) parts: NodeParts,
@@ -139,6 +141,15 @@ pub(crate) fn empty_store(node: NodeId) -> Store {
     Store::new(&store_config(node), START)
 }
 
+/// Its crawler moves every value to flash.
+pub(crate) fn empty_store_with_flash(node: NodeId) -> Store {
+    let flash = FlashTier {
+        log: Arc::new(Flash::new(FLASH_BYTES, FLASH_BYTES as usize)),
+        policy: FlashPolicy { item_size: 1, item_age_s: Some(0), recache_rate: 1 },
+    };
+    Store::new(&StoreConfig { flash: Some(flash), ..store_config(node) }, START)
+}
+
 fn store_config(node: NodeId) -> StoreConfig {
     StoreConfig {
         memory: MEMORY_BYTES,
@@ -152,7 +163,7 @@ fn store_config(node: NodeId) -> StoreConfig {
     }
 }
 
-/// The metadata and the value of each key.
+/// The metadata and the value of each key. For a value on flash, its place stands in.
 pub(crate) type Items = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 
 pub(crate) fn items(store: &Store, now: Timestamp) -> Items {
@@ -163,7 +174,10 @@ pub(crate) fn items(store: &Store, now: Timestamp) -> Items {
             let meta = found.meta();
             let meta = format!("{:?}", (meta.flags, meta.cas, meta.expiry, meta.recache));
             let mut value = Vec::new();
-            found.append_value(&mut value);
+            match found.extent() {
+                Some(extent) => value.extend(format!("{extent:?}").bytes()),
+                None => found.append_value(&mut value),
+            }
             items.insert(key.bytes().to_vec(), (meta, value));
         }
         true

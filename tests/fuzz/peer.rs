@@ -3,20 +3,25 @@
 //! - Decoding survives a round trip, and takes memory in proportion to the bytes, apart from ring tables.
 //! - Whatever a node has received, it sends only valid messages.
 //!
-//! An input is a [script](crate::script), whose requests are those of a client.
+//! An input is a [script](crate::script), whose requests are those of a client. The first node has flash
+//! if a step uses it.
 
 use crate::allocating_at_most;
 use crate::connection::Connection;
-use crate::node::{SmallNode, empty_store};
-use crate::script::{Damage, Step, TICK, apply_damage, steps};
+use crate::node::{SmallNode, empty_store, empty_store_with_flash};
+use crate::script::{Damage, DiskState, Step, TICK, apply_damage, steps};
+use ringcached_client::Bytes;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
 use ringcached_control::{ControlEffect, Controller};
+use ringcached_flash::testing::MemoryDisk;
 use ringcached_links::Link;
 use ringcached_node::Settings;
 use ringcached_node::testing::NodeHost;
 use ringcached_replication::SlotTransfer;
 use ringcached_ring::{NodeId, Ring, RingError};
+use ringcached_store::Store;
 use ringcached_wire::{self as wire, FRAME_BYTES_MAX, FRAME_PREFIX_BYTES, Frames, Hello, Message};
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::task::Waker;
 
@@ -31,19 +36,22 @@ pub(crate) fn check(input: &[u8]) {
 }
 
 fn play(script: &[u8]) -> Result<Connection, RingError> {
-    let mut first = Peer::new(NODES[0], NODES[1]);
-    let mut second = Peer::new(NODES[1], NODES[0]);
+    let has_flash = steps(script).any(|step| matches!(step, Step::Flash(_)));
+    let store = if has_flash { empty_store_with_flash(NODES[0]) } else { empty_store(NODES[0]) };
+    let mut first = Peer::new(NODES[0], store);
+    let mut second = Peer::new(NODES[1], empty_store(NODES[1]));
     first.meet(second.controller.info())?;
     second.meet(first.controller.info())?;
     let mut client = Connection::open(&first.node);
     let mut damage = Vec::new();
     let mut is_partitioned = false;
+    let mut is_second_down = false;
     for step in steps(script) {
         match step {
             Step::Tick => {
                 first.tick()?;
                 second.tick()?;
-                if !is_partitioned {
+                if !is_partitioned && !is_second_down {
                     for _ in 0..ROUND_TRIPS {
                         first.deliver(&mut second, &mut damage)?;
                         second.deliver(&mut first, &mut damage)?;
@@ -54,6 +62,15 @@ fn play(script: &[u8]) -> Result<Connection, RingError> {
             Step::Damage(more) => damage.push(more),
             Step::Request(bytes) => client.send(bytes),
             Step::Partition => is_partitioned = !is_partitioned,
+            Step::Outage if is_second_down => {
+                second.rejoin(&mut first)?;
+                is_second_down = false;
+            }
+            Step::Outage => {
+                first.declare_down(&mut second)?;
+                is_second_down = true;
+            }
+            Step::Flash(state) => first.move_to_flash(state),
         }
         client.send(b"");
     }
@@ -65,11 +82,12 @@ struct Peer {
     controller: Controller,
     transfer: SlotTransfer,
     link: Arc<Link>,
+    disk: MemoryDisk,
+    is_disk_hung: bool,
 }
 
 impl Peer {
-    fn new(me: NodeId, other: NodeId) -> Self {
-        let store = empty_store(me);
+    fn new(me: NodeId, store: Store) -> Self {
         store.replica().keep_tombstones();
         let node = SmallNode::new(me, Settings::default(), store, &NodeHost::in_cluster());
         node.add_remote();
@@ -77,7 +95,9 @@ impl Peer {
         Self {
             controller: node.controller(&NODES, None, None),
             transfer: SlotTransfer::new(parts, &node.parts.worker(parts.threads.transfer()), None),
-            link: Arc::new(Link::detached(other, 1, 4 << 20, || {})),
+            link: link_to(if me == NODES[0] { NODES[1] } else { NODES[0] }, 1),
+            disk: MemoryDisk::default(),
+            is_disk_hung: false,
             node,
         }
     }
@@ -88,11 +108,45 @@ impl Peer {
         for event in [MemberEvent::Alive(alive), MemberEvent::NodeInfo(other.clone())] {
             self.controller.handle_event(&event, self.node.now())?;
         }
+        self.link = link_to(node, generation);
         self.controller.handle_linked(&self.link)
+    }
+
+    fn declare_down(&mut self, other: &mut Self) -> Result<(), RingError> {
+        let &NodeInfo { node, generation, .. } = other.controller.info();
+        let down = LivenessNotice { node, generation, incarnation: 0, cause: Cause::NoAnswer };
+        other.controller.handle_unlinked(&other.link)?;
+        self.controller.handle_unlinked(&self.link)?;
+        self.controller.handle_event(&MemberEvent::Down(down), self.node.now())
+    }
+
+    fn rejoin(&mut self, other: &mut Self) -> Result<(), RingError> {
+        let generation = self.controller.info().generation + 1;
+        let cause = Cause::ReportedBy(other.controller.info().node);
+        self.controller
+            .handle_event(&MemberEvent::Renewed { generation, cause }, self.node.now())?;
+        other.meet(self.controller.info())?;
+        self.meet(other.controller.info())
+    }
+
+    fn move_to_flash(&mut self, state: DiskState) {
+        let store = &self.node.parts.replication.store;
+        store.crawl(self.node.now(), u64::MAX);
+        // Only whole blocks are written, so small values would stay in the queue.
+        let _ = store.flash().unwrap().log().append(Bytes::from_static(&[0; 4096]), 0);
+        self.is_disk_hung = state == DiskState::Hung;
+        self.disk.fail((state == DiskState::Failing).then_some(ErrorKind::Other));
+        self.disk.flip_bits(|| (state == DiskState::Corrupt).then_some(0));
     }
 
     fn tick(&mut self) -> Result<(), RingError> {
         self.node.advance(TICK);
+        if let Some(flash) = self.node.parts.replication.store.flash() {
+            flash.tick();
+            if !self.is_disk_hung {
+                self.disk.serve(flash.log());
+            }
+        }
         self.controller.handle_tick(self.node.now())?;
         self.transfer.step(self.node.now(), Waker::noop());
         while let Some(rings) = self.controller.poll_ring_build() {
@@ -128,6 +182,10 @@ impl Peer {
         self.controller.handle_frame(&self.link, frame, self.node.now())?;
         self.controller.finish_events()
     }
+}
+
+fn link_to(node: NodeId, generation: u64) -> Arc<Link> {
+    Arc::new(Link::detached(node, generation, 4 << 20, || {}))
 }
 
 /// Reads the bytes as a message, or else as the other things that arrive on a link.
@@ -209,4 +267,16 @@ fn forged_messages_in_the_corpus_reach_the_store() {
         let script = [script, b"\n#rstats cachedump 1 0\r\n"].concat();
         assert!(play(&script).unwrap().ask("").starts_with("ITEM "), "{}", script.escape_ascii());
     }
+}
+
+#[test]
+fn the_corpus_reaches_the_disk() {
+    let stats = play(include_bytes!("corpus/peer/faulty-disk")).unwrap().ask("stats\r\n");
+    assert!(stats.contains("STAT badcrc_from_extstore 1\r\n"), "{stats}");
+}
+
+#[test]
+fn the_corpus_recovers_from_an_outage() {
+    let replies = play(include_bytes!("corpus/peer/outage")).unwrap().ask("");
+    assert!(replies.ends_with("VALUE a 0 3\r\nnew\r\nVALUE c 0 1\r\n2\r\nEND\r\n"), "{replies}");
 }

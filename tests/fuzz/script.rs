@@ -24,6 +24,19 @@ pub(crate) enum Step<'a> {
     Request(&'a [u8]),
     /// `p`: a network partition begins or ends.
     Partition,
+    /// `o`: the first node declares the second down, or the second returns from that outage.
+    Outage,
+    /// `f`: the first node's values move to flash, and its disk is in this state from now on.
+    Flash(DiskState),
+}
+
+/// Picked by the byte after the `f`, where the digits count from the first.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskState {
+    Sound,
+    Hung,
+    Failing,
+    Corrupt,
 }
 
 /// Bytes that overwrite part of the next message of one kind.
@@ -47,6 +60,11 @@ pub(crate) fn steps(input: &[u8]) -> impl Iterator<Item = Step<'_>> {
             }
             [b'r', request @ ..] => repeat_n(Step::Request(request), 1),
             [b'p', ..] => repeat_n(Step::Partition, 1),
+            [b'o', ..] => repeat_n(Step::Outage, 1),
+            [b'f', state, ..] => {
+                use DiskState::{Corrupt, Failing, Hung, Sound};
+                repeat_n(Step::Flash([Sound, Hung, Failing, Corrupt][usize::from(state % 4)]), 1)
+            }
             _ => return None,
         })
     });

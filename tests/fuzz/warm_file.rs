@@ -3,16 +3,21 @@
 //! - If a node accepts a file, the one that it writes next is accepted too, and adds or changes no item.
 //! - No file keeps a node from reading its own writes.
 //!
-//! An input is a file whose checksums may be wrong, since no fuzzer could guess them.
+//! An input is a file whose checksums may be wrong, since no fuzzer could guess them. The node has
+//! flash if the file seems to have a chunk about that.
 
 use crate::connection::Connection;
-use crate::node::{START, SmallNode, empty_store, items, layout};
+use crate::contains;
+use crate::node::{START, SmallNode, empty_store, empty_store_with_flash, items, layout};
 use crate::script::TICK;
 use ringcached_node::Settings;
 use ringcached_node::testing::{NodeHost, read_warm_file, repair_checksums, write_warm_file};
 use ringcached_ring::NodeId;
 
 const ME: NodeId = NodeId(1);
+
+/// How that chunk begins: with its length and its kind.
+const FLASH_CHUNK: &[u8] = b"\x10\0\0\0\xf7\xff\xff\xff";
 
 pub(crate) fn check(input: &[u8]) {
     restart(input);
@@ -22,11 +27,12 @@ pub(crate) fn check(input: &[u8]) {
 fn restart(input: &[u8]) -> Option<usize> {
     let mut file = input.to_vec();
     repair_checksums(&mut file);
-    let store = empty_store(ME);
+    let new_store = if contains(input, FLASH_CHUNK) { empty_store_with_flash } else { empty_store };
+    let store = new_store(ME);
     let (ring, epochs, outbox) = read_warm_file(&file, &store, layout().seed, START)?;
 
     let next_file = write_warm_file(&store, ring.as_ref(), epochs.as_ref(), outbox.as_ref(), START);
-    let next_store = empty_store(ME);
+    let next_store = new_store(ME);
     let saved = read_warm_file(&next_file, &next_store, layout().seed, START);
     assert_eq!(saved, Some((ring.clone(), epochs.clone(), outbox.clone())));
     let before = items(&store, START);
@@ -57,4 +63,5 @@ fn restart(input: &[u8]) -> Option<usize> {
 #[test]
 fn the_corpus_has_the_current_format() {
     assert_eq!(restart(include_bytes!("corpus/warm_file/every-chunk")), Some(2));
+    assert_eq!(restart(include_bytes!("corpus/warm_file/values-on-flash")), Some(2));
 }
