@@ -507,6 +507,7 @@ mod tests {
 
     /// A process has one recorder, so no other test may install one. Their nodes report to this one too.
     #[test]
+    #[ignore = "full suite"]
     fn each_node_reports_to_the_recorder_of_the_program() {
         run(async {
             let start = async |name: &'static str, items: usize| {

@@ -293,6 +293,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn every_steady_load_comes_to_rest() {
         let mut random = 1_u64;
         let mut below = |limit: u32| {

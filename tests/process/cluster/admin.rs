@@ -260,6 +260,7 @@ fn rebalance_status(node: &Node) -> Value {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn transfers_are_paused_shown_and_resumed() {
     let cluster = Cluster::builder().nodes(2).start();
     store_some(&cluster[0]);

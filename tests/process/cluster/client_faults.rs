@@ -103,6 +103,7 @@ fn an_endpoint_lists_the_servers() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_of_another_cluster_gets_no_request() {
     let [own, stranger] = ["--cluster own", "--cluster other"]
         .map(|name| Cluster::builder().nodes(1).profile("local").threads(1).flags(name).start());

@@ -126,6 +126,7 @@ fn reads_miss_after_a_kill_without_replication() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn another_server_does_not_take_over_the_port_of_a_killed_node() {
     let last_address = |demo: &Demo| {
         let text = demo.text();

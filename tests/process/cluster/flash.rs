@@ -76,6 +76,7 @@ fn a_node_with_the_flags_of_extstore_keeps_its_flash_over_a_restart() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn status_names_a_disk_that_is_corrupt_or_gone() {
     const KEYS: usize = 1000;
     let cluster = Cluster::builder().nodes(2).memory_mb(8).flash_mb(64).start();

@@ -91,6 +91,7 @@ fn a_stalled_node_resurrects_no_flushed_item() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_stalled_node_brings_back_no_item_of_a_flushed_prefix_and_loses_no_other() {
     let cluster = Cluster::builder().nodes(3).profile("local").start();
     let mut client = cluster[0].connect();

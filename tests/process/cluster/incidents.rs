@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 #[test]
+#[ignore = "full suite"]
 fn refused_connections_change_the_verdict() {
     let cluster = Cluster::builder().nodes(2).flags("-c 20").start();
     let _leaked: Vec<_> = (0..30).map(|_| cluster[1].connect()).collect();

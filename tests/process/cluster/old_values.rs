@@ -39,6 +39,7 @@ fn sum(nodes: &[Node], command: &str, what: &str) -> usize {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_overwritten_value_stays_gone_after_a_stall_although_the_newer_one_has_expired() {
     const KEYS: Range<usize> = 0..200;
     let cluster = Cluster::builder().nodes(3).profile("local").shuffle_connections().start();

@@ -165,6 +165,7 @@ fn items_are_written_read_and_found() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn events_and_a_drain_by_name_are_seen_from_any_node() {
     let mut cluster = Cluster::builder().nodes(3).profile("local").start();
     let mut watch = program(&format!("watch --server {}", cluster[0].address()));

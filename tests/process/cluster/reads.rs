@@ -38,6 +38,7 @@ fn a_replica_answers_reads_unless_told_not_to() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_hot_value_stays_in_each_zone_and_operators_can_see_it() {
     let mut cluster = Cluster::builder().start();
     for zone in 0..3 {

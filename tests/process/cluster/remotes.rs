@@ -58,6 +58,7 @@ fn a_delete_reaches_the_other_region() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_delete_outlasts_a_stop_of_all_nodes_while_the_old_server_is_away() {
     let folder = Folder::new();
     let ports = Ports::reserve();

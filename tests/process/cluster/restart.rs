@@ -95,6 +95,7 @@ fn a_node_whose_seeds_do_not_answer_waits_for_them() {
 
 /// Without `--node-id`, a restarted node would leave its slots behind.
 #[test]
+#[ignore = "full suite"]
 fn a_node_without_a_name_keeps_its_id_at_the_same_port() {
     let ports = Ports::reserve();
     let address = SocketAddr::from(([127, 0, 0, 1], ports.nth(0)));

@@ -196,6 +196,7 @@ fn copies_are_not_given_up_until_a_dead_node_is_back() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_node_with_an_outdated_file_follows_its_cluster_and_is_named() {
     let mut cluster = Cluster::builder().nodes(2).profile("local").config(CHANGED).start();
     cluster.set_config("");

@@ -82,6 +82,7 @@ fn the_connections_of_a_proxy_move_too() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_watcher_keeps_its_login_and_gets_every_event_while_it_moves() {
     let folder = Folder::new();
     let users = folder.write("users", "ann:word\n");

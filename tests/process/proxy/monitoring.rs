@@ -54,6 +54,7 @@ fn a_proxy_without_nodes_is_alive_but_not_ready() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn status_shows_the_proxy_and_the_failures_that_no_node_has_seen() {
     let (mut cluster, mut proxy) = start();
     drop(cluster.pop());

@@ -23,6 +23,7 @@ fn assert_serves(proxy: &Proxy) {
 
 /// The cluster may be down, and the deletes of the application have to be remembered all the same.
 #[test]
+#[ignore = "full suite"]
 fn a_proxy_starts_without_a_node_and_says_what_to_check() {
     let ports = Ports::reserve();
     let server = format!("127.0.0.1:{}", ports.nth(0));

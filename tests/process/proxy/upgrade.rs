@@ -140,6 +140,7 @@ fn a_watch_does_not_hold_up_an_upgrade() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn pending_removals_survive() {
     let (mut cluster, mut proxy) = begin_outage(&["deleted", "a:flushed", "kept"]);
     let mut client = proxy.connect();

@@ -219,6 +219,7 @@ fn a_single_node_is_a_cluster_of_one() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_blocked_stderr_does_not_prevent_shutdown() {
     let node = Node::builder().flags("-vv").blocked_stderr().start();
     // More lines than the pipe and the queue in front of it hold.

@@ -9,6 +9,7 @@ use crate::support::wait::wait_until;
 use std::os::unix::net::UnixStream;
 
 #[test]
+#[ignore = "full suite"]
 fn a_listener_keeps_its_clients_to_their_prefixes_with_users_and_without() {
     let folder = Folder::new();
     let users = folder.write("users", "root:secret\n");

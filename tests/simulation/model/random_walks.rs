@@ -177,6 +177,7 @@ fn a_change_without_the_majority_splits_the_cluster() {
 
 /// Node 1 owns nothing yet, but is the only one that still knows the ring.
 #[test]
+#[ignore = "full suite"]
 fn a_joining_node_restores_the_ring() {
     let steps =
         &[Joins(1), HearsOf { node: 0, peer: 1 }, ReceivesRing { node: 1, from: 0 }, Crashes(0)];

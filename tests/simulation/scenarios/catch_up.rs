@@ -170,6 +170,7 @@ fn a_returning_node_does_not_wait_for_the_copies_that_new_settings_add() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn other_owners_keep_serving_if_a_returning_node_falls_behind_again() {
     let mut world = waiting_for_the_last_sync("");
     world.cut_links(1, RESTARTED);

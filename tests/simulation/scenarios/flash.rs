@@ -160,6 +160,7 @@ fn only_the_requests_that_need_a_hung_disk_wait_for_it() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_other_owners_make_up_for_a_drained_node_whose_disk_fails() {
     let mut world = on_flash(&PLAN);
     disk(&mut world, 1).bytes.fail(Some(ErrorKind::Other));

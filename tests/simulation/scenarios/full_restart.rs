@@ -249,6 +249,7 @@ fn assert_a_slow_stop_loses_nothing(seed: u64, pause_ms: u64, late_ms: u64) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn full_nodes_may_stop_one_after_another() {
     assert_a_slow_stop_loses_nothing(0, 500, 0);
 }

@@ -243,6 +243,7 @@ fn a_mirror_that_stalls_or_dies_delays_a_write_no_longer_than_a_replica() {
 
 /// The node is declared down a little before its leases end, and does not hear of it.
 #[test]
+#[ignore = "full suite"]
 fn a_node_that_is_cut_off_answers_nothing_by_itself_once_a_write_is_acknowledged() {
     for seed in 1..4 {
         for change in [WRITE, "flush_all\r\n"] {

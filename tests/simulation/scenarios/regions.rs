@@ -169,6 +169,7 @@ const KEPT_THERE: [Option<usize>; 2] = [None, Some(UNTOUCHED_KEYS)];
 const DROPPED_THERE: [Option<usize>; 2] = [None, Some(0)];
 
 #[test]
+#[ignore = "full suite"]
 fn a_rolling_restart_drops_nothing_while_the_link_is_down() {
     check(2, &[Link::Down], ALL_KEPT, Regions::roll);
 }

@@ -136,6 +136,7 @@ fn a_crash_long_after_a_ring_change_logs_no_phase_wait() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_flawed_plan_blocks_the_ring_change() {
     // Several sending nodes compute a flawed plan, or only the joining node does.
     for (seed, from) in [(1, 1), (2, 3)] {

@@ -105,6 +105,7 @@ fn a_stalled_worker_causes_no_idle_timeouts() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn slow_loris_is_disconnected() {
     let timeouts = ClientTimeouts { request_s: 1, ..ClientTimeouts::default() };
     let server = TestServer::with(&ClientsConfig { timeouts, ..config() });

@@ -126,6 +126,7 @@ fn half_closed_client_reads_its_answers() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn quit_closes_after_earlier_replies() {
     let server = TestServer::new();
     let mut client = server.connect();

@@ -151,6 +151,7 @@ fn a_connection_moves_with_its_tls_state() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn clean_close_sends_close_notify() {
     let authority = Authority::new();
     authority.renew("cache.test");
@@ -191,6 +192,7 @@ fn silent_clients_do_not_delay_a_stop() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn silent_client_counts_as_idle_not_as_a_handshake_error() {
     let authority = Authority::new();
     authority.renew("cache.test");

@@ -260,6 +260,7 @@ fn a_frame_that_is_too_long_ends_its_link() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_silent_client_hits_the_handshake_timeout() {
     let (_authority, one, two, raw) = linked_pair_and_client();
     let connection = raw.connect(&two);
@@ -295,6 +296,7 @@ fn a_client_without_a_certificate_is_refused() {
 
 /// Even more silent clients than the limit allows at once do not block a node for long.
 #[test]
+#[ignore = "full suite"]
 fn silent_clients_do_not_lock_out_real_peers() {
     let (authority, one, two, raw) = linked_pair_and_client();
     let connect = || raw.endpoint.connect_with(raw.client.clone(), two.addr, "node.test").unwrap();

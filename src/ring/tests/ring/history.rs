@@ -81,16 +81,17 @@ fn moved(cluster: Cluster, size: usize, kind: Change) -> f64 {
 
 #[test]
 fn equal_nodes_move_the_minimum() {
-    assert_minimal_movement(&[2, 3, 5, 10]);
+    assert_minimal_movement(&[2, 3]);
 }
 
 #[test]
 #[ignore = "full suite"]
 fn many_equal_nodes_move_the_minimum() {
-    assert_minimal_movement(&[30, 100, 500, 1000]);
+    assert_minimal_movement(&[5, 10, 30, 100, 500, 1000]);
 }
 
 #[test]
+#[ignore = "full suite"]
 fn zones_and_weights_cost_little_movement() {
     let [join, leave] = [Change::Join, Change::Leave].map(|kind| moved(Cluster::Zoned, 10, kind));
     assert!(join <= 1.05 && leave <= 1.2, "{join} and {leave}");
@@ -116,6 +117,7 @@ fn assert_even_failover(cluster: Cluster, limits: &[(usize, f64)]) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_load_of_a_dead_node_is_spread_evenly() {
     assert_even_failover(Cluster::Equal, &[(3, 1.04), (5, 1.05)]);
     assert_even_failover(Cluster::Zoned, &[(3, 1.83), (5, 1.24)]);
@@ -129,6 +131,7 @@ fn the_load_of_a_dead_node_is_spread_evenly_in_larger_clusters() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_ring_of_ten_nodes_stays_small() {
     let bytes = history(Cluster::Equal, 10).map(|(.., ring)| ring.to_bytes().len()).max();
     assert!(bytes < Some(3000), "{bytes:?}");

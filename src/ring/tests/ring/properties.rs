@@ -76,6 +76,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn retained_nodes_keep_all_their_slots([_, ring] in changes(), gone in any::<u32>()) {
         let stays = |node: &Node| gone >> node.id.0 & 1 == 0 || *node == ring.nodes()[0];
         let rest = ring.retain(stays).unwrap();
@@ -103,6 +104,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "full suite"]
     fn the_moves_turn_the_old_ring_into_the_new_one([old, new] in changes()) {
         let diff = Diff::new(&old, &new).unwrap();
         let mut held: Vec<_> = (0..old.layout().slots()).map(|slot| owner_ids(&old, slot)).collect();
