@@ -5,6 +5,7 @@
 
 mod admin;
 mod applications;
+mod boot;
 mod browser;
 mod cargo;
 mod client;

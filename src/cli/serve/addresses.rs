@@ -3,6 +3,7 @@
 use ringcached_credentials::ClientCertificates;
 use ringcached_node::{ListenAt, ListenerTls};
 use ringcached_terminal::CliError;
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 /// Maximum addresses at which one node listens for clients.
@@ -119,7 +120,11 @@ fn resolve(text: &str, port: u16) -> Result<Vec<SocketAddr>, CliError> {
     match found.map(Iterator::collect::<Vec<_>>) {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(CliError::usage(format!("-l {text}: no such address"))),
-        Err(why) => Err(CliError::usage(format!("-l {text}: {why}"))),
+        Err(why) if why.kind() == ErrorKind::InvalidInput => {
+            Err(CliError::usage(format!("-l {text}: {why}")))
+        }
+        // DNS may not be up yet, so a service manager has to try again.
+        Err(why) => Err(CliError::failed(format!("-l {text}: {why}"))),
     }
 }
 

@@ -152,8 +152,9 @@ fn host(args: &ServeArgs, listen: SocketAddr) -> Result<IpAddr, CliError> {
         None if listen.ip().is_unspecified() => routed_address(listen.ip(), &args.cluster.join),
         advertised => advertised.or(Some(listen.ip())),
     };
+    // The network may not be up yet, so a service manager has to try again.
     host.ok_or_else(|| {
-        CliError::usage(format!(
+        CliError::failed(format!(
             "--peer-listen {listen}: this machine has no default route; use --advertise to say \
              which address other nodes should connect to"
         ))

@@ -115,7 +115,6 @@ fn invalid_flags_are_refused_with_a_reason() {
         ("-Z --tls-cert /no/such/file", "/no/such/file"),
         ("-Y /no/such/file", "/no/such/file"),
         ("-o nonsense", "-o nonsense: memcached has no such option"),
-        ("-l no.such.host.invalid", "no.such.host.invalid"),
         ("-B udp", "ascii"),
         ("--warm-file x --peer-listen 127.0.0.1:0", "--node-id"),
         ("--peer-listen off --join 127.0.0.1:1", "--join needs other nodes"),
@@ -135,4 +134,11 @@ fn invalid_flags_are_refused_with_a_reason() {
         assert_eq!(code, 2, "{line}: {stderr}");
         assert!(stderr.starts_with("error: ") && stderr.contains(reason), "{line}: {stderr}");
     }
+}
+
+/// systemd retries after any exit code but 2.
+#[test]
+fn a_name_that_may_resolve_later_is_no_wrong_flag() {
+    let (code, stderr) = refusal("-l no.such.host.invalid");
+    assert!(code == 1 && stderr.contains("no.such.host.invalid"), "{code}: {stderr}");
 }
