@@ -172,7 +172,7 @@ impl WaitTimer {
                 None => (None, None, &mut entry.primary_s),
             };
             *part_s = waited.as_secs_f64();
-            entry.waited_for = node.map(|node| client.front().overviews.last().members.name(node));
+            entry.waited_for = node.map(|node| client.front().overviews.last().name(node));
             (entry.command, entry.key) = self.describe(request, gaps, forwarding);
             SlowRequest { batch: gaps.len() as u64, ..entry }
         });
