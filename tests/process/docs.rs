@@ -23,7 +23,7 @@ use std::time::Duration;
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// The node that the README's proxy is told of.
-const PROXY_SERVER: &str = "cache-1:11211";
+const PROXY_SERVER: &str = "127.0.0.1:11211";
 
 /// The peer address at which the README joins that node.
 const DEFAULT_PEER: &str = "127.0.0.1:7946";
@@ -247,7 +247,7 @@ fn demo(arguments: &[String]) -> Result<(), String> {
 /// Checks that a proxy, but at a free port, passes a write on to the node.
 fn proxy(arguments: &[String], node: &Node) -> Result<(), String> {
     let line = arguments.join(" ").replace(PROXY_SERVER, &node.address().to_string());
-    let mut command = program(&format!("{line} -p 0"));
+    let mut command = program(&line.replace("-p 11311", "-p 0"));
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines().map_while(Result::ok);
     let address =
