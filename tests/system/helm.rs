@@ -184,7 +184,7 @@ fn flash_gets_most_of_a_volume_that_it_shares_with_the_warm_file() {
         "mountPath: /var/lib/ringcached",
         "storageClassName: ssd",
         "storage: 100Gi",
-        "memory: 1796Mi",
+        "memory: 1860Mi",
     ] {
         assert!(made.lines().any(|line| line.trim() == expected), "{expected}: {made}");
     }
