@@ -95,8 +95,7 @@ def details(outcomes):
 def draw(outcomes):
     return chart.draw(
         f"CPU time per request, relative to {BASELINE}",
-        "Lower is better. Servers and proxies together, with full memory, skewed keys and 90% reads. "
-        "The bands show the range of five rounds.",
+        "Lower is better. Servers and proxies together, with full memory, skewed keys and 90% reads.",
         COLOURS,
         "Hosts",
         {
