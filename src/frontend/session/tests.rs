@@ -311,9 +311,12 @@ fn a_write_with_its_own_deadline_may_wait_for_a_node_that_has_just_resumed() {
     let mut scene = Scene::new(&[ME, OTHER]);
     let key = scene.key_of(Primary::Me);
     scene.send("multiplex 1\r\n");
-    scene.parts.authority.leases().set(OTHER, scene.parts.clock.now());
+    scene.hold_back(&key);
+    let heartbeats = &scene.parts.telemetry.heartbeats;
+    heartbeats.beat(0, scene.parts.clock.now());
     let resumed_ms = START_MS + 10_000;
     scene.clock_ms.store(resumed_ms, Ordering::Relaxed);
+    heartbeats.mark_stuck(Duration::from_secs(1), scene.parts.clock.now());
     tick(&scene.parts, scene.parts.clock.now());
 
     let mut frame = Vec::new();
@@ -331,7 +334,7 @@ fn a_write_with_its_own_deadline_may_wait_for_a_node_that_has_just_resumed() {
     };
     MuxRequest::Item(delete).write_head(0, &mut frame);
     scene.send_after(Duration::ZERO, &frame);
-    // Its lease has run out, so it keeps trying until the deadline.
+    // The slot stays held back, so it keeps trying until the deadline.
     scene.finish();
     assert_eq!(scene.parts.clock.now().unix_ms(), resumed_ms + 400);
 }
