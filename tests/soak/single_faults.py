@@ -11,6 +11,8 @@ from testbed import STOP_TIMEOUT_S, Testbed
 KEYS = [f"key-{number}" for number in range(300)]
 LARGE_BYTES = 1_000_000
 HOUR_S = 3600
+# Longer than the deadline of any profile, so that it cuts no wait short.
+CLIENT_TIMEOUT_S = 20
 SLOWEST = "Slowest read, slowest write"
 
 
@@ -38,7 +40,9 @@ def load(request, nodes, keys=KEYS):
     """Starts a client for each node, and has them cycle through the keys."""
     cycles = {node.address: itertools.cycle(keys) for node in nodes}
     return Load(
-        lambda client, _results: request(client, next(cycles[client.address])), list(cycles)
+        lambda client, _results: request(client, next(cycles[client.address])),
+        list(cycles),
+        timeout_s=CLIENT_TIMEOUT_S,
     )
 
 
