@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from html import escape
 from pathlib import Path
 
-COLUMNS = 104
+COLUMNS = 110
 # What to wait for, how many seconds to let the viewer look at it, and the key to press then.
 SCRIPT = [
     ("HEALTHY, 3 nodes up", 3, "k"),
