@@ -319,10 +319,6 @@ class SharingSide(ShardedSide):
         super().__init__(testbed, name, servers, cluster=cluster)
         self._proxies = proxies
 
-    def is_full(self):
-        # Ketama is so uneven that a server may have room while the others evict.
-        return any(server.evictions() for server in self.servers)
-
     def _load_of(self, shard, load):
         line = times(" ".join(load), len(self.servers), "keys")
         seed = int(re.findall(r"--seed (\d+)", f"--seed 0 {line}")[-1])
@@ -335,6 +331,12 @@ class SharingSide(ShardedSide):
 
     def _cpu_s(self):
         return super()._cpu_s() + sum(proxy.process.cpu_s() for proxy in self._proxies)
+
+
+class KetamaSide(SharingSide):
+    def is_full(self):
+        # Ketama is so uneven that a server may have room while the others evict.
+        return any(server.evictions() for server in self.servers)
 
 
 class SlottedSide(Side):
@@ -395,7 +397,7 @@ def sharded_proxies(testbed, shards):
     """As many proxies as servers, because a proxy has only one thread."""
     backends = [Memcached.start(testbed) for _ in range(shards)]
     proxies = [Twemproxy.start(testbed, backends) for _ in range(shards)]
-    return SharingSide(testbed, Twemproxy.name, backends, proxies=proxies)
+    return KetamaSide(testbed, Twemproxy.name, backends, proxies=proxies)
 
 
 def redis_cluster(testbed):
