@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import measure
-from harness import ROOT, Client, Cluster, Failed, script
+from harness import ROOT, Client, Cluster, Failed, docs, script
 from measure import MIB, spread
 from sides import Memcached, Testbed, Twemproxy
 
@@ -161,7 +161,7 @@ def main():
         rows,
     )
     print(table, flush=True)
-    rest = f"{zipf_sentence(options)}\n\n{measure.conditions(options.ringcached, rivals)}"
+    rest = f"{zipf_sentence(options)}\n\n{docs.conditions(options.ringcached, rivals)}"
     print(f"\n{rest}")
     if options.write:
         measure.replace_figures(ROOT / "docs/sizing.md", "flash.py", f"{table}\n\n{rest}")

@@ -1,10 +1,8 @@
 """Running `ringcached-bench load`, and reporting what was measured and where."""
 
-import hashlib
 import json
 import os
 import platform
-import re
 import shlex
 import statistics
 import subprocess
@@ -13,8 +11,8 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from harness import ROOT, Failed, docs, note
-from harness.script import built_program, machine, markdown_table
+from harness import Failed, docs, note
+from harness.script import built_program, machine, markdown_table, version
 
 MIB = 1 << 20
 RUN_TIMEOUT_S = 900
@@ -81,11 +79,6 @@ def append_json(file, record):
         print(json.dumps(record), file=lines)
 
 
-def version(program):
-    run = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
-    return re.search(r"\d+\.\d+\.\d+", run.stdout + run.stderr)[0]
-
-
 def print_conditions(*programs):
     versions = ", ".join(f"{Path(program).name} {version(program)}" for program in programs)
     print(f"`{shlex.join(sys.argv)}`: {versions}.")
@@ -95,25 +88,6 @@ def print_conditions(*programs):
 def replace_figures(page, script, figures):
     """Replaces the part of a page that is marked as made by `script`."""
     docs.replace_figures(page, f"benches/compare/{script}", figures)
-
-
-def conditions(program, rivals):
-    """The sentence below published figures."""
-    names = ", ".join(f"{rival.name} {version(rival.program)}" for rival in rivals)
-    against = f" against {' and '.join(names.rsplit(', ', 1))}" if names else ""
-    return (
-        f"Measured on {time.strftime('%Y-%m-%d')} with {build(program)}{against}, on {machine()}."
-    )
-
-
-def build(program):
-    """Says whether a program is the one that `bin/package --train` has made last."""
-    sums = ROOT / "target/package/SHA256SUMS"
-    listed = sums.read_text() if sums.exists() else ""
-    digest = hashlib.sha256(program.read_bytes()).hexdigest()
-    is_packaged = f"{digest}  ringcached\n" in listed and ".profdata\n" in listed
-    kind = "the profile-guided package" if is_packaged else "a plain release build"
-    return f"{kind} of ringcached {version(program)}"
 
 
 def require_current(rivals):

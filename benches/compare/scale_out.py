@@ -24,7 +24,7 @@ from functools import partial
 import chart
 import measure
 import sides
-from harness import ROOT, network, script
+from harness import ROOT, docs, network, script
 from harness.script import markdown_table
 from measure import spread
 from rounds import CPU, Contender, Data, Row, Suite
@@ -161,7 +161,7 @@ def main():
     outcomes = {size: compare(options, hosts[:size]) for size in options.sizes}
     image = f"![Line chart of CPU time per request as a cluster grows, relative to {BASELINE}]({PICTURE})"
     pages = {"README.md": image, "docs/benchmarks.md": details(outcomes)}
-    footer = measure.conditions(options.ringcached, RIVALS)
+    footer = docs.conditions(options.ringcached, RIVALS)
     print(details(outcomes), footer, sep="\n\n")
     if options.write:
         (ROOT / PICTURE).write_text(draw(outcomes))

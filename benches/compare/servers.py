@@ -27,7 +27,7 @@ import measure
 import memory
 import overview
 import speed
-from harness import ROOT, network, script
+from harness import ROOT, docs, network, script
 from sides import Memcached, Redis, Valkey
 
 
@@ -96,7 +96,9 @@ def main():
     measure.print_conditions(options.ringcached, *programs)
     for name in options.only:
         comparison = COMPARISONS[name]
-        text = f"{comparison.run(options)}\n\n{measure.conditions(options.ringcached, comparison.rivals)}"
+        text = (
+            f"{comparison.run(options)}\n\n{docs.conditions(options.ringcached, comparison.rivals)}"
+        )
         print(f"\n{text}", flush=True)
         if options.write and comparison.is_published:
             measure.replace_figures(ROOT / "docs/benchmarks.md", f"servers.py --only {name}", text)

@@ -32,7 +32,6 @@ moves at most 1.1 times the minimum, and takes at most 64 MiB of extra memory on
 Needs root, `unshare`, `iptables` and libfaketime. Linux only.
 """
 
-import time
 from functools import partial
 
 import rebalancing
@@ -109,11 +108,11 @@ def main():
     rows, failures = measure(options, programs)
     builds = options.programs if len(programs) > 1 else ["Result"]
     table = script.markdown_table(["Event", "What we measured", *builds], rows, text_columns=2)
-    text = f"{table}\n\nMeasured on {time.strftime('%Y-%m-%d')}, on {script.machine()}."
-    print(text, flush=True)
+    print(table, flush=True)
     if failures:
         raise Failed("\n".join(failures))
     if options.write:
+        text = f"{table}\n\n{docs.conditions(programs[0])}"
         docs.replace_figures(ROOT / "docs/reliability.md", "tests/soak/faults.py", text)
 
 

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -95,6 +96,11 @@ def wait_until(what, holds, timeout_s=TIMEOUT_S, interval_s=POLL_INTERVAL_S):
 def machine():
     processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     return f"{len(os.sched_getaffinity(0))} cores" + (f" ({processor[1]})" if processor else "")
+
+
+def version(program):
+    run = subprocess.run([program, "--version"], capture_output=True, text=True, check=False)
+    return re.search(r"\d+\.\d+\.\d+", run.stdout + run.stderr)[0]
 
 
 def note(text):
