@@ -12,15 +12,11 @@ use ringcached_replication::TransferLimit;
 use ringcached_ring::{Layout, NodeId};
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 /// Milliseconds from which on a request is slow, unless `--slow-request` says otherwise. Most
 /// requests take less than one.
 const SLOW_REQUEST_MS: u64 = 10;
-
-/// Milliseconds for which a request may wait for other nodes, unless `--deadline` says otherwise. A
-/// stalled node is declared down within that time, so that the writes that wait for it succeed.
-const DEADLINE_MS: u64 = 5000;
 
 /// The release of ringcached that this node runs.
 pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
@@ -115,6 +111,10 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// How long a request may wait for other nodes, unless `--deadline` says otherwise. On a LAN, a
+    /// stalled node is declared down within that time, so that the writes that wait for it succeed.
+    pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(5);
+
     pub(crate) fn cluster_options(&self) -> ClusterOptions {
         ClusterOptions {
             copies: self.layout.copies,
@@ -160,7 +160,7 @@ impl Default for Settings {
             idle_timeout_s: 0,
             rate_limits: RequestsPerS::default(),
             slow_request_ms: SLOW_REQUEST_MS,
-            deadline_ms: DEADLINE_MS,
+            deadline_ms: Self::DEFAULT_DEADLINE.as_millis() as u64,
             over_limit: OverLimit::Refuse,
             buffers_bytes: 0,
             tls: None,

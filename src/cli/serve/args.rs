@@ -7,7 +7,7 @@ use crate::values::rate;
 use clap::{ArgAction, Args, Command, FromArgMatches, ValueEnum};
 use ringcached_gossip::{GossipConfig, Seed};
 use ringcached_node::{
-    Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, TransferLimit,
+    Binding, DiscoveryScope, HandOverScope, LogFormat, RequestsPerS, Settings, TransferLimit,
 };
 use ringcached_terminal::{CliError, units};
 use std::ffi::OsString;
@@ -370,7 +370,7 @@ impl ProfileName {
     /// The default deadline. A stalled node is replaced within it, so the writes that wait for that succeed.
     pub(super) fn deadline(self) -> Duration {
         match self {
-            Self::Local | Self::Lan => Duration::from_secs(5),
+            Self::Local | Self::Lan => Settings::DEFAULT_DEADLINE,
             Self::Wan => Duration::from_secs(15),
         }
     }
