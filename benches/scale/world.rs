@@ -6,9 +6,8 @@
 use crate::seen::{NodeKnowledge, Truth};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, Members, NodeInfo, NodeState};
+use ringcached_cluster::{MemberEvent, Members, NodeInfo};
 use ringcached_gossip::{Agent, GossipConfig};
-use ringcached_protocol::item::Version;
 use ringcached_ring::NodeId;
 use ringcached_wire::encode_info;
 use ringcached_wire::gossip::{
@@ -369,28 +368,18 @@ fn host_at(at: SocketAddr) -> Option<usize> {
 /// A node info as long as those of a real cluster.
 fn info(node: usize, starts: u64) -> NodeInfo {
     NodeInfo {
-        node: NodeId(FIRST_NODE + node as u64),
         name: format!("cache-{node}").into(),
         generation: NO_GENERATION + starts,
         sequence: 0,
         client: format!("{}:11211", address(node).ip()).into(),
-        peer: address(node),
-        rpc_port: 11213,
-        admin: None,
         zone: format!("zone-{}", ScaleWorld::zone_of(node)).into(),
-        weight: 1,
-        state: NodeState::Serving,
-        serves_since: 0,
-        is_warm: false,
-        saved_ring: 0,
-        keeps_items: false,
-        has_leftovers: false,
-        flush_floor: Version::ZERO,
         build: concat!("ringcached ", env!("CARGO_PKG_VERSION")).into(),
-        fitness: Fitness::Fit,
-        secrets: HeldSecrets::default(),
-        configured: ringcached_cluster::ClusterSettings::with_copies(2),
-        newer_fields: Box::default(),
+        ..NodeInfo::new(
+            NodeId(FIRST_NODE + node as u64),
+            address(node),
+            11213,
+            ringcached_cluster::ClusterSettings::with_copies(2),
+        )
     }
 }
 

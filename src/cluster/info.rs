@@ -96,6 +96,35 @@ impl fmt::Display for NodeState {
 }
 
 impl NodeInfo {
+    /// The first info of a node that is fit and serves, and has no name, zone or history.
+    #[must_use]
+    pub fn new(node: NodeId, peer: SocketAddr, rpc_port: u16, configured: ClusterSettings) -> Self {
+        Self {
+            node,
+            name: Box::default(),
+            generation: 1,
+            sequence: 1,
+            client: Box::default(),
+            peer,
+            rpc_port,
+            admin: None,
+            zone: Box::default(),
+            weight: 1,
+            state: NodeState::Serving,
+            serves_since: 0,
+            is_warm: false,
+            saved_ring: 0,
+            keeps_items: false,
+            has_leftovers: false,
+            flush_floor: Version::ZERO,
+            build: Box::default(),
+            fitness: Fitness::Fit,
+            secrets: HeldSecrets::default(),
+            configured,
+            newer_fields: Box::default(),
+        }
+    }
+
     /// Whether the node may have items that no other one has.
     #[must_use]
     pub fn has_own_items(&self) -> bool {

@@ -345,37 +345,21 @@ impl Members {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::fitness::Fitness;
-    use super::super::info::NodeState;
     use super::*;
-    use ringcached_protocol::item::Version;
 
     const NOW: Duration = Duration::from_secs(10);
 
     pub(crate) fn info(node: u64, generation: u64, sequence: u64) -> NodeInfo {
         NodeInfo {
-            node: NodeId(node),
             name: format!("{node}").into(),
             generation,
             sequence,
-            client: "".into(),
-            peer: "127.0.0.1:1".parse().unwrap(),
-            rpc_port: 2,
-            admin: None,
-            zone: "".into(),
-            weight: 1,
-            state: NodeState::Serving,
-            serves_since: 0,
-            is_warm: false,
-            saved_ring: 0,
-            keeps_items: false,
-            has_leftovers: false,
-            flush_floor: Version::ZERO,
-            build: "".into(),
-            fitness: Fitness::Fit,
-            secrets: crate::HeldSecrets::default(),
-            configured: crate::ClusterSettings::with_copies(2),
-            newer_fields: Box::default(),
+            ..NodeInfo::new(
+                NodeId(node),
+                "127.0.0.1:1".parse().unwrap(),
+                2,
+                crate::ClusterSettings::with_copies(2),
+            )
         }
     }
 

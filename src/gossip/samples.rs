@@ -1,8 +1,7 @@
 //! Sample data for the tests of gossip.
 
 use crate::socket::ClusterTime;
-use ringcached_cluster::{Fitness, HeldSecrets, NodeInfo, NodeState};
-use ringcached_protocol::item::Version;
+use ringcached_cluster::NodeInfo;
 use ringcached_ring::NodeId;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,28 +16,17 @@ pub(crate) fn address(node: u64) -> SocketAddr {
 /// The node info of a sample node after its first start.
 pub(crate) fn info(node: u64) -> NodeInfo {
     NodeInfo {
-        node: NodeId(node),
         name: format!("node-{node}").into(),
-        generation: 1,
         sequence: 0,
         client: address(node).to_string().into(),
-        peer: address(node),
-        rpc_port: 1,
-        admin: None,
         zone: "zone".into(),
-        weight: 1,
-        state: NodeState::Serving,
-        serves_since: 0,
-        is_warm: false,
-        saved_ring: 0,
-        keeps_items: false,
-        has_leftovers: false,
-        flush_floor: Version::ZERO,
         build: "ringcached 0.1.0".into(),
-        fitness: Fitness::Fit,
-        secrets: HeldSecrets::default(),
-        configured: ringcached_cluster::ClusterSettings::with_copies(2),
-        newer_fields: Box::default(),
+        ..NodeInfo::new(
+            NodeId(node),
+            address(node),
+            1,
+            ringcached_cluster::ClusterSettings::with_copies(2),
+        )
     }
 }
 

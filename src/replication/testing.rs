@@ -5,10 +5,10 @@ use crate::peer_server::Inspector;
 use crate::repair::transfer_limit::TransferLimit;
 use crate::router::SharedView;
 use crate::wiring::{ReplicationConfig, ReplicationParts};
-use ringcached_cluster::{ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom};
+use ringcached_cluster::{ClusterView, NodeInfo, ReadFrom};
 use ringcached_connections::Budget;
 use ringcached_namespace::NamespaceList;
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_telemetry::{Clock, TelemetryConfig, TelemetryParts, Threads};
@@ -90,27 +90,8 @@ impl Inspector for NoReports {
 pub fn info(node: NodeId) -> NodeInfo {
     let address = "127.0.0.1:1".parse().unwrap();
     NodeInfo {
-        node,
         name: "node".into(),
-        generation: 1,
-        sequence: 1,
         client: "127.0.0.1:1".into(),
-        peer: address,
-        rpc_port: 1,
-        admin: None,
-        zone: "".into(),
-        weight: 1,
-        state: NodeState::Serving,
-        serves_since: 0,
-        is_warm: false,
-        saved_ring: 0,
-        keeps_items: false,
-        has_leftovers: false,
-        flush_floor: Version::ZERO,
-        build: "".into(),
-        fitness: Fitness::Fit,
-        secrets: HeldSecrets::default(),
-        configured: ringcached_cluster::ClusterSettings::with_copies(2),
-        newer_fields: Box::default(),
+        ..NodeInfo::new(node, address, 1, ringcached_cluster::ClusterSettings::with_copies(2))
     }
 }

@@ -6,8 +6,7 @@
 use crate::callgrind::counted;
 use crate::workload::{START, settings};
 use ringcached_cluster::{
-    Cause, ClusterView, Fitness, HeldSecrets, LivenessNotice, MemberEvent, NodeInfo, NodeState,
-    Seeds,
+    Cause, ClusterView, LivenessNotice, MemberEvent, NodeInfo, NodeState, Seeds,
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_control::{
@@ -18,7 +17,6 @@ use ringcached_gossip::GossipConfig;
 use ringcached_links::Link;
 use ringcached_node::Settings;
 use ringcached_node::testing::{NodeHost, NodeParts};
-use ringcached_protocol::item::Version;
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
@@ -291,27 +289,15 @@ fn address(number: usize) -> SocketAddr {
 
 fn info(number: usize) -> NodeInfo {
     NodeInfo {
-        node: id(number),
         name: format!("node-{number}").into(),
         generation: START.unix_ms(),
-        sequence: 1,
         client: address(number).to_string().into(),
-        peer: address(number),
-        rpc_port: address(number).port(),
-        admin: None,
-        zone: "".into(),
-        weight: 1,
         state: NodeState::Joining,
-        serves_since: 0,
-        is_warm: false,
-        saved_ring: 0,
-        keeps_items: false,
-        has_leftovers: false,
-        flush_floor: Version::ZERO,
-        build: "".into(),
-        fitness: Fitness::Fit,
-        secrets: HeldSecrets::default(),
-        configured: ringcached_cluster::ClusterSettings::with_copies(2),
-        newer_fields: Box::default(),
+        ..NodeInfo::new(
+            id(number),
+            address(number),
+            address(number).port(),
+            ringcached_cluster::ClusterSettings::with_copies(2),
+        )
     }
 }

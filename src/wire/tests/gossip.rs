@@ -2,10 +2,7 @@
 
 use crate::{decode_info, encode_info};
 use proptest::prelude::*;
-use ringcached_cluster::{
-    Cause, Fitness, HeldSecrets, LivenessNotice, MemberEvent, Members, NodeInfo, NodeState,
-};
-use ringcached_protocol::item::Version;
+use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, Members, NodeInfo};
 use ringcached_ring::NodeId;
 use std::time::Duration;
 
@@ -13,28 +10,18 @@ const NOW: Duration = Duration::from_secs(10);
 
 fn sample(node: u64, generation: u64, sequence: u64) -> NodeInfo {
     NodeInfo {
-        node: NodeId(node),
         name: format!("{node}").into(),
         generation,
         sequence,
         client: "h:1".into(),
-        peer: "127.0.0.1:1".parse().unwrap(),
-        rpc_port: 2,
-        admin: None,
         zone: "z".into(),
-        weight: 1,
-        state: NodeState::Serving,
-        serves_since: 0,
-        is_warm: false,
-        saved_ring: 0,
-        keeps_items: false,
-        has_leftovers: false,
-        flush_floor: Version::ZERO,
         build: "b".into(),
-        fitness: Fitness::Fit,
-        secrets: HeldSecrets::default(),
-        configured: ringcached_cluster::ClusterSettings::with_copies(2),
-        newer_fields: Box::default(),
+        ..NodeInfo::new(
+            NodeId(node),
+            "127.0.0.1:1".parse().unwrap(),
+            2,
+            ringcached_cluster::ClusterSettings::with_copies(2),
+        )
     }
 }
 

@@ -12,7 +12,7 @@ use crate::harness::snapshot::Snapshot;
 use crate::harness::traffic::SentTraffic;
 use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
-    BuiltRings, ClusterView, Fitness, HeldSecrets, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
+    BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
 use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope, TickPace};
 use ringcached_frontend::{Remover, Session};
@@ -20,7 +20,7 @@ use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
 use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
 use ringcached_node::{ClusterOptions, RemotesConfig, Settings};
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
@@ -544,28 +544,17 @@ impl World {
     /// The node info that a node announces when it starts.
     fn info(&self, number: usize, generation: u64) -> NodeInfo {
         NodeInfo {
-            node: id(number),
             name: format!("node-{number}").into(),
             generation,
-            sequence: 1,
             client: "127.0.0.1:1".into(),
-            peer: address(number),
-            rpc_port: address(number).port(),
-            admin: None,
             zone: format!("zone-{}", number % self.zones).into(),
-            weight: 1,
             state: NodeState::Joining,
-            serves_since: 0,
-            is_warm: false,
-            saved_ring: 0,
-            keeps_items: false,
-            has_leftovers: false,
-            flush_floor: Version::ZERO,
-            build: "".into(),
-            fitness: Fitness::Fit,
-            secrets: HeldSecrets::default(),
-            configured: self.options.settings(),
-            newer_fields: Box::default(),
+            ..NodeInfo::new(
+                id(number),
+                address(number),
+                address(number).port(),
+                self.options.settings(),
+            )
         }
     }
 

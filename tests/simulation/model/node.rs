@@ -3,11 +3,10 @@
 
 use crate::model::rings::Placement;
 use ringcached_cluster::{
-    Cause, CoordinatorInput, Fitness, FollowerInput, HeldSecrets, LivenessNotice, MemberEvent,
-    Members, NodeInfo, NodeState, OwnerInput, PartitionClaim, PendingStep, RevisionOrder,
-    RingAnswer, RingPhase, RingState, choose_coordinator,
+    Cause, CoordinatorInput, FollowerInput, LivenessNotice, MemberEvent, Members, NodeInfo,
+    NodeState, OwnerInput, PartitionClaim, PendingStep, RevisionOrder, RingAnswer, RingPhase,
+    RingState, choose_coordinator,
 };
-use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -452,28 +451,16 @@ impl Peer {
     fn info(&self, node: usize) -> NodeInfo {
         let Self { generation, sequence, state, serves_since, .. } = *self;
         NodeInfo {
-            node: id(node),
-            name: "".into(),
             generation,
             sequence,
-            client: "".into(),
-            peer: ([127, 0, 0, 1], 1).into(),
-            rpc_port: 1,
-            admin: None,
-            zone: "".into(),
-            weight: 1,
             state,
             serves_since,
-            is_warm: false,
-            saved_ring: 0,
-            keeps_items: false,
-            has_leftovers: false,
-            flush_floor: Version::ZERO,
-            build: "".into(),
-            fitness: Fitness::Fit,
-            secrets: HeldSecrets::default(),
-            configured: ringcached_cluster::ClusterSettings::with_copies(2),
-            newer_fields: Box::default(),
+            ..NodeInfo::new(
+                id(node),
+                ([127, 0, 0, 1], 1).into(),
+                1,
+                ringcached_cluster::ClusterSettings::with_copies(2),
+            )
         }
     }
 }

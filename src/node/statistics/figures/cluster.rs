@@ -339,8 +339,7 @@ mod tests {
     use crate::statistics::metrics::render;
     use crate::tests::node_of;
     use ringcached_calls::ClusterOverview;
-    use ringcached_cluster::{Fitness, HeldSecrets, MemberEvent, NodeInfo, NodeState};
-    use ringcached_protocol::item::Version;
+    use ringcached_cluster::{MemberEvent, NodeInfo};
     use ringcached_replication::TransferProgress;
     use ringcached_replication::testing::START_MS;
     use ringcached_ring::NodeId;
@@ -350,28 +349,17 @@ mod tests {
 
     fn info(node: NodeId) -> NodeInfo {
         NodeInfo {
-            node,
             name: format!("cache-{}", node.0).into(),
-            generation: 1,
-            sequence: 1,
             client: "10.0.0.1:11211".into(),
-            peer: "10.0.0.1:7946".parse().unwrap(),
-            rpc_port: 7947,
-            admin: None,
             zone: "eu-1a".into(),
-            weight: 1,
-            state: NodeState::Serving,
             serves_since: START_MS,
-            is_warm: false,
-            saved_ring: 0,
-            keeps_items: false,
-            has_leftovers: false,
-            flush_floor: Version::ZERO,
             build: "0.1.0".into(),
-            fitness: Fitness::Fit,
-            secrets: HeldSecrets::default(),
-            configured: ringcached_cluster::ClusterSettings::with_copies(2),
-            newer_fields: Box::default(),
+            ..NodeInfo::new(
+                node,
+                "10.0.0.1:7946".parse().unwrap(),
+                7947,
+                ringcached_cluster::ClusterSettings::with_copies(2),
+            )
         }
     }
 

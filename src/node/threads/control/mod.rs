@@ -21,9 +21,7 @@ use log_lines::{
     log_unlinked, waits_line,
 };
 use ringcached_calls::Peers;
-use ringcached_cluster::{
-    ClusterSettings, Fitness, HeldSecrets, Incompatibility, NodeInfo, NodeState,
-};
+use ringcached_cluster::{ClusterSettings, HeldSecrets, Incompatibility, NodeInfo, NodeState};
 use ringcached_control::SavedMembers;
 use ringcached_control::{
     ControlEffect, Controller, ControllerConfig, NodeConfiguration, TickPace,
@@ -32,7 +30,6 @@ use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
-use ringcached_protocol::item::Version;
 use ringcached_recovery::JournalQueue;
 use ringcached_replication::{ClusterClock, JournalWait, Readers};
 use ringcached_ring::{Node, Ring};
@@ -244,29 +241,18 @@ impl NodeStart {
         rpc_port: u16,
     ) -> NodeInfo {
         NodeInfo {
-            node: self.node.id,
             name: config.node_name.as_str().into(),
             generation: self.generation,
-            sequence: 1,
             client: self.client.clone(),
-            peer,
-            rpc_port,
             admin: config.admin,
             zone: config.zone.as_str().into(),
             weight: self.node.weight,
             state,
             // A node that serves from the start has no peer to learn the time from.
             serves_since: if state == NodeState::Serving { self.generation } else { 0 },
-            is_warm: false,
-            saved_ring: 0,
-            keeps_items: false,
-            has_leftovers: false,
-            flush_floor: Version::ZERO,
             build: BUILD.into(),
-            fitness: Fitness::Fit,
             secrets: config.keyring.secret_ids(),
-            configured: self.configured,
-            newer_fields: Box::default(),
+            ..NodeInfo::new(self.node.id, peer, rpc_port, self.configured)
         }
     }
 }
