@@ -10,6 +10,13 @@ struct Exchange {
     reply: String,
 }
 
+impl Exchange {
+    /// Whether the reply may contain the seconds that an item has left.
+    fn is_timed(&self) -> bool {
+        self.reply.contains(" t")
+    }
+}
+
 /// Cases in which this server answers differently: the name and the reply.
 const DIFFERENCES: [(&str, &str); 6] = [
     // memcached stores how the key of an item was first written. Here a key is only its bytes, and
@@ -36,6 +43,8 @@ fn exchanges() -> Vec<Exchange> {
             exchange.reply = (*reply).to_owned();
         }
     }
+    // In a row, they share the wait for the start of a second.
+    exchanges.sort_by_key(Exchange::is_timed);
     exchanges
 }
 
@@ -76,8 +85,7 @@ fn reply_matches(mut answer: &[u8], expected: &[u8]) -> bool {
 
 fn client(exchange: &Exchange) -> Client {
     let mut client = Client::new();
-    // Some replies contain the remaining seconds.
-    if exchange.reply.contains(" t") {
+    if exchange.is_timed() {
         client.begin_second();
     }
     assert_eq!(client.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
