@@ -1,5 +1,6 @@
 """Flash files whose disks misbehave now and then, whatever else is going on."""
 
+import itertools
 import random
 import threading
 from pathlib import Path
@@ -8,8 +9,9 @@ from harness.process import output
 from harness.script import require_installed
 
 FLASH_MIB = 32
-# Nearly all values go to flash within a second or two, so that the checked ones are read from there.
-POLICY = "ext_item_size=1,ext_item_age=1"
+# New nodes take turns. With the first policy, nearly all values go to flash within a second or two, so that
+# the checked ones are read from there. That leaves the memory empty, whereas the default one keeps it full.
+POLICIES = (["--extended=ext_item_size=1,ext_item_age=1"], [])
 # The letters of faulty_disk.c. A disk works in half of its spells.
 SPELLS = "shef...."
 SPELL_S_MAX = 4
@@ -25,6 +27,7 @@ class FaultyDisks:
         output(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", self.library, source])
         self._folder = folder
         self._random = random.Random(seed)
+        self._policies = itertools.cycle(POLICIES)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
@@ -40,7 +43,7 @@ class FaultyDisks:
         """Returns the flags and the environment for a new node."""
         state = self._folder / f"{name}.disk"
         state.write_text(".")
-        flags = [f"--flash={self._folder / name}.flash:{FLASH_MIB}m", f"--extended={POLICY}"]
+        flags = [f"--flash={self._folder / name}.flash:{FLASH_MIB}m", *next(self._policies)]
         return flags, {"FAULTY_DISK": str(state)}
 
     def remove(self, name):

@@ -74,8 +74,13 @@ WARM_UP_REQUESTS = 1000
 LOCK_RETRY_S = 0.2
 # The figures of `stats` which show that items were evicted, and that others expired.
 FORGETTING_STATS = ("evictions", "expired_unfetched")
-# Those which show that values were read from flash, and that disks have failed.
-FLASH_STATS = ("get_extstore", "miss_from_extstore", "badcrc_from_extstore")
+# Those which show that values were read from flash, that the files were full, and that disks have failed.
+FLASH_STATS = (
+    "get_extstore",
+    "extstore_objects_evicted",
+    "miss_from_extstore",
+    "badcrc_from_extstore",
+)
 # The reads that a primary did not answer for a client of its own.
 READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
 HOT_READS_FORWARDED_MAX = 0.5
