@@ -36,6 +36,11 @@ class Testbed(Cluster):
         self._faketime = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
         if not self._faketime:
             raise Failed("cannot find libfaketime; install it")
+        if "statically linked" in output(["ldd", program]):
+            raise Failed(
+                f"{program} is static, so it would ignore the faults of clocks and disks; "
+                "use the program that `cargo build --release` makes"
+            )
         secret = f"seed = {seed}\nsecret = {secrets.token_hex(16)}\n"
         # The load of a soak would need only one worker.
         workers = ["--threads=2", "--extended=shuffle_connections_ms=50"]
