@@ -22,7 +22,8 @@ pub struct ControllerConfig {
     /// How long a node waits before it bootstraps a cluster, if it has met all its seeds and none
     /// of them serves.
     pub bootstrap_wait_all_met: Duration,
-    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds.
+    /// How long a node waits before it bootstraps a cluster, if it has met only most of its seeds,
+    /// and not most of its saved members.
     pub bootstrap_wait_most_met: Duration,
     /// How often nodes that went down are contacted again.
     pub rediscovery_period: Duration,
@@ -39,6 +40,6 @@ pub struct ControllerConfig {
 pub struct SavedMembers {
     /// Those that the next process may have to wait for.
     pub infos: Vec<NodeInfo>,
-    /// Whether it waits for them in place of its seeds, because too many of those were dismissed.
+    /// Whether it waits for them in place of its seeds, because too many of those were removed.
     pub replace_seeds: bool,
 }

@@ -7,7 +7,7 @@ use crate::epochs::{EpochTerms, Epochs, ProcessId, RETENTION};
 use crate::outage::CUT_OFF_RETENTION;
 use crate::owned_slots::OwnedSlots;
 use crate::situation::{Situation, WritesEnded};
-use ringcached_cluster::{ClusterView, NodeState};
+use ringcached_cluster::ClusterView;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_sync::SlotSet;
@@ -76,13 +76,7 @@ impl Presence {
     ) {
         self.arriving.retain(|&node, _| !is_gone(node));
         for node in self.present.keys().copied().filter(|&node| is_gone(node)).collect::<Vec<_>>() {
-            let is_drained = !known.is_on_ring(node)
-                && known
-                    .membership
-                    .members()
-                    .current_info(node)
-                    .is_some_and(|info| info.state == NodeState::Leaving);
-            let absence = if is_drained {
+            let absence = if known.has_drained(node) {
                 Absence::ForGood
             } else {
                 Absence::Since(now, view.slots_of_any(|other| other == node).into_iter().collect())

@@ -2,7 +2,7 @@
 
 use crate::outage::OwnerFate;
 use ringcached_calls::Peers;
-use ringcached_cluster::{ClusterView, Liveness, Membership, NodeInfo, RingState};
+use ringcached_cluster::{ClusterView, Liveness, Membership, NodeInfo, NodeState, RingState};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::time::Duration;
@@ -48,6 +48,13 @@ impl Situation<'_> {
     /// Whether a node owns slots before or after the present ring change.
     pub(crate) fn is_on_ring(&self, node: NodeId) -> bool {
         self.rings.is_some_and(|rings| rings.has(node))
+    }
+
+    /// Whether another node has handed over all its slots, in order to leave for good.
+    #[must_use]
+    pub fn has_drained(&self, node: NodeId) -> bool {
+        let info = self.membership.members().current_info(node);
+        info.is_some_and(|info| info.state == NodeState::Leaving) && !self.is_on_ring(node)
     }
 
     /// The nodes of the ring that is read.

@@ -763,9 +763,9 @@ impl Controller {
         if known.rings().is_none() {
             nodes.extend(known.missing_members().map(|info| info.node));
         }
-        let awaited = nodes.difference(known.membership().dismissed());
+        let awaited = &nodes - &known.removed();
         SavedMembers {
-            infos: awaited.filter_map(|&node| known.last_info(node)).cloned().collect(),
+            infos: awaited.iter().filter_map(|&node| known.last_info(node)).cloned().collect(),
             replace_seeds: self.joiner.are_seeds_outdated(),
         }
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 pub(crate) struct Joiner {
     authority: Arc<Authority>,
     seeds: Seeds,
-    /// Whether so many seeds were dismissed that the rest could never begin the cluster again. Which seed
+    /// Whether so many seeds were removed that the rest could never begin the cluster again. Which seed
     /// was which member cannot be told, because its name may no longer resolve.
     are_seeds_outdated: bool,
     started: Timestamp,
@@ -62,9 +62,9 @@ impl Joiner {
 
     /// Lets the members take the place of the seeds while too many of those are gone for good.
     pub(crate) fn review_seeds(&mut self, known: &Knowledge) {
-        let has_dismissed = !known.membership().dismissed().is_empty();
+        let has_removed = !known.removed().is_empty();
         let knows_members = known.rings().is_some() || !known.saved_members().is_empty();
-        if self.are_seeds_outdated || has_dismissed && knows_members {
+        if self.are_seeds_outdated || has_removed && knows_members {
             self.are_seeds_outdated = self.configured_seeds_met(known) == SeedsMet::Few;
         }
     }
@@ -158,8 +158,12 @@ impl Joiner {
             return false;
         }
         let searched_for = now.since(self.started);
+        // A cluster that begins again keeps the slots of those that are late, so it need not wait for them.
+        let begins_again =
+            || !known.saved_members().is_empty() && saved_members_met(known) != SeedsMet::Few;
         match self.seeds_met(known) {
             SeedsMet::All => searched_for < self.bootstrap_wait_all_met,
+            SeedsMet::Most if begins_again() => searched_for < self.bootstrap_wait_all_met,
             SeedsMet::Most => searched_for < self.bootstrap_wait_most_met,
             SeedsMet::Few => true,
         }
@@ -179,19 +183,25 @@ impl Joiner {
     }
 
     fn seeds_met(&self, known: &Knowledge) -> SeedsMet {
-        if !self.are_seeds_outdated {
-            return self.configured_seeds_met(known);
+        if self.are_seeds_outdated {
+            saved_members_met(known)
+        } else {
+            self.configured_seeds_met(known)
         }
-        let members = known.saved_members().iter().map(|info| info.node);
-        let others = members.filter(|node| !known.membership().dismissed().contains(node));
-        let met = others.clone().filter(|&node| known.is_up(node));
-        SeedsMet::of(1 + met.count(), 1 + others.count())
     }
 
     fn configured_seeds_met(&self, known: &Knowledge) -> SeedsMet {
         let met = peer_addresses(known);
         self.seeds.met(known.info().peer, |seed| met.contains(&seed))
     }
+}
+
+/// Counts the members from before this node restarted, as if they were its seeds.
+fn saved_members_met(known: &Knowledge) -> SeedsMet {
+    let members = known.saved_members().iter().map(|info| info.node);
+    let others = members.filter(|node| !known.membership().dismissed().contains(node));
+    let met = others.clone().filter(|&node| known.is_up(node));
+    SeedsMet::of(1 + met.count(), 1 + others.count())
 }
 
 /// If no other node knows a ring either, the present nodes bootstrap a cluster together.

@@ -223,6 +223,14 @@ impl Knowledge {
         known.or_else(|| self.saved_members.iter().find(|info| info.node == node))
     }
 
+    /// The nodes that are gone for good, because they have drained or were dismissed.
+    pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
+        let situation = self.situation(false);
+        let members = self.members().iter().map(|(node, _)| node);
+        let drained = members.filter(|&node| situation.has_drained(node));
+        drained.chain(self.membership.dismissed().iter().copied()).collect()
+    }
+
     /// The members from before this node restarted.
     pub(crate) fn saved_members(&self) -> &[NodeInfo] {
         &self.saved_members

@@ -487,7 +487,7 @@ impl World {
                 has_names: false,
             },
             bootstrap_wait_all_met: Duration::from_secs(2),
-            bootstrap_wait_most_met: Duration::from_secs(2),
+            bootstrap_wait_most_met: Duration::from_secs(10),
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
             discovery: DiscoveryScope::default(),

@@ -65,6 +65,16 @@ fn items_that_were_hidden_for_a_node_that_has_not_returned_are_served() {
 }
 
 #[test]
+fn most_members_accept_writes_without_waiting_for_the_rest() {
+    let mut world = cluster(2);
+    (0..5).for_each(|node| world.stop_warm(node));
+    wait_until(&mut world, "the stop", |world| (0..5).all(|node| !world.is_up(node)));
+    (0..4).for_each(|node| world.start_warm(node));
+    advance(&mut world, 4000);
+    assert_eq!(count_successes(&mut world, 0, |key| format!("ms new-{key} 0\r\n\r\n")), KEYS);
+}
+
+#[test]
 fn a_node_that_has_not_returned_is_missed_even_if_it_was_the_first_to_stop() {
     let mut world = cluster(2);
     world.stop_warm(4);
@@ -108,6 +118,29 @@ fn dismissed_seeds_are_not_awaited_after_a_restart() {
         world.start_warm(1);
         advance(&mut world, 10_000);
         assert_eq!(hits(&mut world, 1), KEYS);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn drained_seeds_are_not_awaited_after_a_restart() {
+    for pause_ms in [0, 60_000] {
+        let mut world = cluster(2);
+        for node in 2..5 {
+            world.drain(node);
+            wait_until(&mut world, "the drain", |world| !world.is_up(node));
+        }
+        advance(&mut world, pause_ms);
+        for _ in 0..2 {
+            (0..2).for_each(|node| world.stop_warm(node));
+            wait_until(&mut world, "the stop", |world| (0..2).all(|node| !world.is_up(node)));
+            world.start_warm(0);
+            advance(&mut world, 10_000);
+            assert_eq!(awaited_by(&world, 0), ["node-1"]);
+            world.start_warm(1);
+            advance(&mut world, 5000);
+            assert_eq!(hits(&mut world, 1), KEYS, "after {pause_ms} ms");
+        }
     }
 }
 
