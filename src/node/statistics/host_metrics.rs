@@ -167,6 +167,8 @@ mod tests {
 
         let scrape = render(statistics, statistics.clock.now());
         let mut expected = samples(&scrape);
+        let cpu = expected.iter().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
+        assert_ne!(cpu.unwrap(), "0", "fractions of a second count");
         expected.retain(|line| !line.starts_with("process_"));
         expected.retain(|line| {
             !line.starts_with("ringcached_request_duration_")

@@ -31,8 +31,7 @@ pub(super) const LATENCY_SUM: Metric =
 
 /// Renders all metrics.
 pub(crate) fn render(statistics: &Statistics, now: Timestamp) -> String {
-    let mut all = figures::series(&NodeSnapshot::take(statistics, now));
-    figures::process(&mut Sink::Metrics(&mut all), &mut NodeReport::default());
+    let all = figures::series(&NodeSnapshot::take(statistics, now));
     let recorder = PrometheusBuilder::new().build_recorder();
     for MetricSeries { metric, key, value } in all {
         describe(&recorder, metric);
@@ -44,6 +43,7 @@ pub(crate) fn render(statistics: &Statistics, now: Timestamp) -> String {
         }
     }
     let mut text = recorder.handle().render();
+    write_process(&mut text);
     // The exporter's histograms take single observations, and these are counted already.
     write_help_line(&mut text, LATENCY, None, None, LATENCY_HELP);
     write_type_line(&mut text, LATENCY, None, None, "histogram");
@@ -56,6 +56,21 @@ pub(crate) fn render(statistics: &Statistics, now: Timestamp) -> String {
         let _ = writeln!(text, "{}{{{labels}}} {value}", key.name());
     }
     text
+}
+
+/// Bypasses the exporter, whose counters would cut the CPU time to whole seconds.
+fn write_process(text: &mut String) {
+    let mut all = Vec::new();
+    figures::process(&mut Sink::Metrics(&mut all), &mut NodeReport::default());
+    for MetricSeries { metric: Metric { kind, name, help }, value, .. } in all {
+        let kind = match kind {
+            MetricKind::Counter => "counter",
+            MetricKind::Gauge => "gauge",
+        };
+        write_help_line(text, name, None, None, help);
+        write_type_line(text, name, None, None, kind);
+        let _ = writeln!(text, "{name} {value}\n");
+    }
 }
 
 pub(super) fn describe(recorder: &dyn Recorder, metric: Metric) {

@@ -124,7 +124,7 @@ pub(super) struct Metric {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MetricKind {
-    /// A whole number that only grows.
+    /// It only grows. Recorders take it as a whole number.
     Counter,
     Gauge,
 }

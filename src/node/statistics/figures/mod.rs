@@ -57,7 +57,7 @@ fn declare(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) -> NodeReport {
 
 /// The metrics of the process, which an embedded node leaves to its host.
 pub(super) fn process(out: &mut Sink<'_, '_>, json: &mut NodeReport) {
-    out.figure(CpuTime::so_far().total().as_secs())
+    out.figure(CpuTime::so_far().total().as_secs_f64())
         .counter("process_cpu_seconds_total", "CPU time used by the process");
     out.figure(ResidentMemory::own().bytes())
         .json(&mut json.memory.process_bytes)
