@@ -179,7 +179,9 @@ impl Forecaster {
         self.evictions = stats.evicted;
         self.simulator.tick(memory, now);
         self.window.update(&self.simulator, &self.real.reads(), now);
-        let namespaces = self.simulator.shape().namespaces.iter();
+        // The simulation only knows memory, so with flash its misses would mislead.
+        let is_valid = self.real.store.flash().is_none();
+        let namespaces = self.simulator.shape().namespaces.iter().filter(|_| is_valid);
         let counts = namespaces
             .map(|(id, namespace)| (namespace.name().to_owned(), self.simulator.counts(id)));
         self.forecast.publish(ForecastResults {
