@@ -120,8 +120,10 @@ impl Purging {
             self.returned.insert_all(&self.borrowed);
         }
         self.returned = self.returned.without(&kept);
-        let adopts_slots = self.borrowed.without(&borrowed).iter().any(|slot| kept.contains(slot));
-        if adopts_slots || !known.me.has_own_items() {
+        // Whoever fills a new slot may lack items that only an absent node has.
+        let had = self.kept.without(&self.borrowed);
+        let owns_more = !kept.without(&borrowed).without(&had).is_empty();
+        if owns_more || !known.me.has_own_items() {
             out.push(RecoveryCommand::MarkIncomplete);
         }
         self.kept = kept;

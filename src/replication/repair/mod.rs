@@ -58,8 +58,8 @@ impl Repairs {
         Self { stale: StaleSlots::new(slots), ..Self::default() }
     }
 
-    /// This node may never have had the items below this version, because only absent nodes had them when
-    /// it got their slots.
+    /// This node may never have had the items below this version, because it has got slots since, whose
+    /// items only absent nodes may have had.
     pub(crate) fn incomplete_below(&self) -> Version {
         Version(self.incomplete_below.load(Ordering::Relaxed))
     }

@@ -43,6 +43,10 @@ fn hits(world: &mut World, value: &str) -> usize {
 
 /// The copies of all keys on all nodes.
 fn copies(world: &World) -> usize {
+    copies_of_first(world, KEYS)
+}
+
+fn copies_of_first(world: &World, keys: usize) -> usize {
     let on_node = |node: usize| {
         let Some(up) = &world.nodes[node].up else { return 0 };
         let has_item = |number: &usize| {
@@ -50,7 +54,7 @@ fn copies(world: &World) -> usize {
             up.parts.store.replica().find(hash, world.now_at(node), |_, item| item.is_tombstone())
                 == Some(false)
         };
-        (0..KEYS).filter(has_item).count()
+        (0..keys).filter(has_item).count()
     };
     (0..world.nodes.len()).map(on_node).sum()
 }
@@ -146,4 +150,37 @@ fn items_that_become_hot_get_their_replicas_back_and_survive_a_crash() {
     assert_eq!(copies(&world), 2 * KEYS);
     world.kill(2);
     assert_eq!(hits(&mut world, "value"), KEYS);
+}
+
+/// The new owners of their slots have never had the items, so they must not take them for evicted.
+#[test]
+#[ignore = "full suite"]
+fn protected_items_return_to_full_nodes_after_all_their_owners_were_removed() {
+    const ITEMS: usize = 3000;
+    let sets: Vec<_> = (0..ITEMS).map(|key| format!("ms app:{key} 0 q\r\n\r\n")).collect();
+    for seed in 0..3 {
+        let plan = Plan { nodes: 5, grace_ms: 3000, conditions: Conditions::Full, ..THREE };
+        let mut world = World::new(seed, &plan);
+        wait_until_settled(&mut world, seed, "at the start");
+        world.set_namespaces("app,prefix=app:,min=20%");
+        advance(&mut world, 2000);
+        ask(&mut world, &mut Client::new(0), &sets.concat());
+        let mut filler = Filler::new();
+        let mut run = |world: &mut World, ms| {
+            for _ in 0..ms {
+                filler.step(world);
+                world.step();
+            }
+        };
+        run(&mut world, 6000);
+        world.stop_warm(3);
+        world.stop_warm(4);
+        run(&mut world, 10_000);
+        for node in [3, 4] {
+            world.start_warm(node);
+            run(&mut world, 6000);
+            wait_until_settled(&mut world, seed, "after a return");
+            assert_eq!(copies_of_first(&world, ITEMS), 2 * ITEMS, "seed {seed}, node-{node}");
+        }
+    }
 }
