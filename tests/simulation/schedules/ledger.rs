@@ -8,7 +8,7 @@ use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::ask;
 use crate::harness::world::{World, id};
 use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::{HashedKey, Key};
+use ringcached_protocol::item::{HashedKey, Key, Version};
 use ringcached_replication::REMOVAL_MARGIN_MS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -170,8 +170,18 @@ impl Ledger {
         self.debts.retain(|&number, debt| {
             let entry = &mut self.keys[number];
             let owes = |&node: &usize| owes_removal(world, node, &entry.key);
+            // A side without the new value cannot know the order.
+            let sees_rival = |side: &BTreeSet<usize>| {
+                world.cuts.is_empty() && entry.holders.iter().all(|node| side.contains(node))
+            };
             if let Some(node) = [debt.node].into_iter().chain(0..world.nodes.len()).find(owes) {
                 debt.node = node;
+                // The sides may have met again by the time that the removal is acknowledged.
+                let is_removed = |&holder: &usize| !has_new_value(world, holder, &entry.key);
+                entry.may_miss |= is_split
+                    && debt.rival == Rival::Stored
+                    && entry.holders.iter().all(is_removed)
+                    && !sees_rival(&side_of(world, node));
                 return true;
             }
             if world.nodes[debt.node].up.is_none() {
@@ -179,10 +189,6 @@ impl Ledger {
             }
             let side = is_split.then(|| side_of(world, debt.node));
             world.trace(&format!("{} has been removed on {side:?}", entry.key));
-            // A side without the new value cannot know the order.
-            let sees_rival = |side: &BTreeSet<usize>| {
-                world.cuts.is_empty() && entry.holders.iter().all(|node| side.contains(node))
-            };
             if debt.rival != Rival::Stored || !side.as_ref().is_none_or(sees_rival) {
                 entry.may_miss = true;
                 entry.is_changed = true;
@@ -202,7 +208,11 @@ impl Ledger {
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
         let holders: Vec<usize> = owners.iter().copied().filter(has_it).collect();
-        entry.may_miss = world.conditions.is_full() || holders.is_empty();
+        // If one side has begun it and another has finished it, both have written the key.
+        let versions: BTreeSet<_> =
+            holders.iter().map(|&node| version_at(world, node, &entry.key)).collect();
+        let is_written_twice = side.is_some() && versions.len() > 1;
+        entry.may_miss = world.conditions.is_full() || holders.is_empty() || is_written_twice;
         entry.holders = holders;
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
@@ -334,6 +344,12 @@ fn has_new_value(world: &World, node: usize, key: &str) -> bool {
 pub(super) fn copies_of(world: &World, key: &str) -> String {
     let copy = |node| Some(format!("{node}: {}", value_at(world, node, key)?.escape_ascii()));
     (0..world.nodes.len()).filter_map(copy).collect::<Vec<_>>().join(", ")
+}
+
+fn version_at(world: &World, node: usize, key: &str) -> Option<Version> {
+    let parts = &world.nodes[node].up.as_ref()?.parts;
+    let hash = parts.view.load().hash(key.as_bytes());
+    parts.store.replica().find(hash, parts.clock.now(), |_, item| item.meta().version)
 }
 
 fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {

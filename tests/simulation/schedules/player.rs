@@ -7,7 +7,7 @@ use crate::harness::client::{BatchResult, Client};
 use crate::harness::disk::DiskQuality;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
-use crate::harness::world::World;
+use crate::harness::world::{World, id};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster has to be whole again this long after the last fault.
@@ -56,7 +56,8 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     let ended_ms = player.run_faults();
     let Player { mut world, ledger, mut one_shots, was_gentle, errors, .. } = player;
     let ended_ms = wait_for_withdrawn_nodes(&mut world, ended_ms);
-    if !recovers(&mut world, ended_ms + RECOVERY_MS) {
+    let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
+    if !recovers(&mut world, schedule.events.iter().any(is_cut), ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
         return [(Check::Recovery, format!("not whole after {RECOVERY_MS} ms"))].into();
     }
@@ -96,8 +97,9 @@ fn wait_for_withdrawn_nodes(world: &mut World, mut ended_ms: u64) -> u64 {
     ended_ms
 }
 
-/// Whether all nodes serve, see each other, take writes and owe no removal by this time.
-fn recovers(world: &mut World, deadline_ms: u64) -> bool {
+/// Whether all nodes serve, see each other, take writes and owe no removal by this time. After a partition,
+/// the owners also have to pass on what their side has written, because it may miss until then.
+fn recovers(world: &mut World, was_split: bool, deadline_ms: u64) -> bool {
     let writes =
         (0..50).map(|number| format!("ms probe-{number} 0 q\r\n\r\n")).collect::<Vec<_>>().concat();
     while world.now_ms() < deadline_ms {
@@ -106,6 +108,7 @@ fn recovers(world: &mut World, deadline_ms: u64) -> bool {
         };
         if world.is_settled()
             && world.nodes.iter().flat_map(|node| &node.up).all(|up| up.parts.removals.is_empty())
+            && (!was_split || are_all_synced(world))
             && (0..world.nodes.len()).all(|node| takes_writes(world, node))
             && world.is_settled()
         {
@@ -114,6 +117,12 @@ fn recovers(world: &mut World, deadline_ms: u64) -> bool {
         advance(world, 100);
     }
     false
+}
+
+fn are_all_synced(world: &World) -> bool {
+    let live = || (0..world.nodes.len()).filter(|&node| world.is_up(node));
+    let mut senders = world.nodes.iter().flat_map(|node| &node.up);
+    senders.all(|up| live().all(|node| up.parts.repairs.stale.is_synced(id(node))))
 }
 
 struct Player<'a> {
