@@ -79,6 +79,8 @@ pub(crate) struct Forwarding {
 enum Path {
     /// The batch is still being parsed.
     Collecting,
+    /// The batch is a flush, which has yet to start.
+    Flush(Arc<Flushes>, Box<FlushOrder>),
     /// Nothing has been sent, because items are being brought over from the old fleet.
     Filling(Pin<Box<dyn Future<Output = ()>>>),
     /// The first round, with those of its calls that have not ended.
@@ -131,11 +133,11 @@ impl Forwarding {
     }
 
     /// Has the requests executed, and waits for the `copies` of the batch's own writes. A
-    /// [flush](Self::flush) has neither, and has started already.
+    /// [flush](Self::flush) has neither.
     #[inline]
     pub(crate) fn start(&mut self, remotes: &Arc<Remotes>, copies: Option<SentCopies>) {
-        if !matches!(self.path, Path::Collecting) {
-            return;
+        if matches!(self.path, Path::Flush(..)) {
+            return self.start_flush();
         }
         if let Some(copies) = copies {
             self.dispatcher_mut().await_own_copies(copies);
@@ -173,14 +175,20 @@ impl Forwarding {
         }
     }
 
-    /// Has all other nodes flush their items.
+    /// Has all other nodes flush their items, once the batch [starts](Self::start).
     pub(crate) fn flush(&mut self, flushes: &Arc<Flushes>, order: FlushOrder) {
-        let flushes = Arc::clone(flushes);
-        let owned = Rc::clone(&self.dispatcher);
-        self.path = Path::Slow(Box::pin(async move {
-            flush::flush_others(&owned, &flushes, order).await;
-            None
-        }));
+        self.path = Path::Flush(Arc::clone(flushes), Box::new(order));
+    }
+
+    #[cold]
+    fn start_flush(&mut self) {
+        if let Path::Flush(flushes, order) = mem::replace(&mut self.path, Path::Done) {
+            let owned = Rc::clone(&self.dispatcher);
+            self.path = Path::Slow(Box::pin(async move {
+                flush::flush_others(&owned, &flushes, *order).await;
+                None
+            }));
+        }
     }
 
     /// Whether everything has failed at once, so that there is nothing to wait for.

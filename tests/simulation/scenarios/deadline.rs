@@ -104,3 +104,12 @@ fn a_pipeline_of_several_batches_waits_for_a_stalled_node_only_once() {
     advance(&mut world, 500);
     assert_eq!(ask(&mut world, &mut client, &set(&its_own, 'y')), "STORED\r\n");
 }
+
+#[test]
+fn a_flush_behind_a_write_that_has_timed_out_is_answered() {
+    let mut world = world(&THREE_IMPATIENT);
+    let pipeline = set(&key_owned_by(&world, STALLED, 2), 'x') + "flush_all\r\n";
+    world.stall(STALLED, 500);
+    let answer = ask(&mut world, &mut Client::new(0), &pipeline);
+    assert_eq!(answer, "SERVER_ERROR write not acknowledged\r\n".repeat(2));
+}
