@@ -9,7 +9,7 @@ use ringcached_history::{
     Retention,
 };
 use ringcached_protocol::item::FLUSH_AHEAD_MS;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The findings about all keys, as text.
 #[derive(Debug, Default)]
@@ -27,6 +27,16 @@ pub(crate) struct Batch {
     began: u64,
     began_ms: u64,
     requests: Vec<Request>,
+    /// The keys that miss on the client's node, whatever their owners have.
+    hidden: BTreeSet<String>,
+}
+
+impl Batch {
+    /// Notes the keys that the client's node hides until it has carried out their removal.
+    pub(crate) fn watch_removals(&mut self, is_pending: impl Fn(&str) -> bool) {
+        let keys = self.requests.iter().flat_map(|request| &request.keys);
+        self.hidden.extend(keys.filter(|key| is_pending(key)).cloned());
+    }
 }
 
 /// Everything that clients did and saw in one run.
@@ -93,7 +103,7 @@ impl History {
 
     pub(crate) fn begin(&mut self, client: usize, requests: Vec<Request>, began_ms: u64) -> Batch {
         let began = self.tick();
-        Batch { client, number: began, began, began_ms, requests }
+        Batch { client, number: began, began, began_ms, requests, hidden: BTreeSet::new() }
     }
 
     /// Records that the cluster has settled, and that only reads follow.
@@ -103,7 +113,7 @@ impl History {
 
     /// Records the result of a batch that waited for `waited_ms`.
     pub(crate) fn end(&mut self, batch: Batch, ended: &BatchResult, waited_ms: u64, at_ms: u64) {
-        let Batch { client, number, began, began_ms, requests } = batch;
+        let Batch { client, number, began, began_ms, requests, hidden } = batch;
         let ended_at = self.tick();
         // The deadline starts again if the node stalls.
         if waited_ms > 2 * self.deadline_ms + DEADLINE_SLACK_MS {
@@ -125,6 +135,8 @@ impl History {
             for (key, result) in request.keys.into_iter().zip(results) {
                 let command = request.command.clone();
                 let form = request.form;
+                let is_hidden = matches!(command, Command::Get { .. }) && hidden.contains(&key);
+                let may_miss = may_miss || is_hidden;
                 let done = match result {
                     RequestResult::Done(Done { observed: Observed::Nothing, .. }) if may_miss => {
                         None

@@ -55,6 +55,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn node(&self) -> usize {
+        self.node
+    }
+
     pub(crate) fn is_busy(&self) -> bool {
         self.busy.is_some()
     }

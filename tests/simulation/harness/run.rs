@@ -177,11 +177,16 @@ impl<'a> Run<'a> {
                 self.filler.step(&mut self.world);
             }
             for (number, (client, batch)) in clients.iter_mut().enumerate() {
-                let result = if client.is_busy() {
+                let node = client.node();
+                let watch = |batch: &mut Batch, world: &World| {
+                    batch.watch_removals(|key| world.owes_removal(node, key));
+                };
+                let result = if let Some(batch) = batch {
+                    watch(batch, &self.world);
                     client.poll(&self.world)
                 } else if !is_time_up && let Some(requests) = self.draw(number, &fault) {
                     let text = encode(&requests);
-                    *batch = Some(self.history.begin(number, requests, now_ms));
+                    watch(batch.insert(self.history.begin(number, requests, now_ms)), &self.world);
                     client.begin(&mut self.world, &text)
                 } else {
                     None

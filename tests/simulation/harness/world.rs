@@ -625,6 +625,14 @@ impl World {
         self.nodes[number].up.is_some() && !self.is_stalled(number)
     }
 
+    /// Whether a node has yet to remove a key, because a write of it has failed there.
+    pub(crate) fn owes_removal(&self, number: usize, key: &str) -> bool {
+        self.nodes[number].up.as_ref().is_some_and(|up| {
+            !up.parts.removals.is_empty()
+                && up.parts.removals.tag_of(up.parts.view.load().hash(key.as_bytes())).is_some()
+        })
+    }
+
     pub(crate) fn is_stalled(&self, number: usize) -> bool {
         self.nodes[number].stalled_until > self.now_ms()
     }

@@ -118,11 +118,11 @@ impl Ledger {
             .up
             .as_ref()
             .is_some_and(|up| up.parts.removals.dropped_unflushed() > 0);
-        if has_overflowed && !owes_removal(world, node, key) {
+        if has_overflowed && !world.owes_removal(node, key) {
             return;
         }
         self.debts.insert(number, Debt { node, since_ms: world.now_ms(), rival: Rival::None });
-        if world.accepts_clients(node) && owes_removal(world, node, key) {
+        if world.accepts_clients(node) && world.owes_removal(node, key) {
             let read = Client::new(node).begin(world, &format!("mg {key} v\r\n"));
             let is_held =
                 read.is_none() && world.nodes[node].up.as_ref().unwrap().parts.hold.is_on();
@@ -169,7 +169,7 @@ impl Ledger {
     pub(super) fn follow_debts(&mut self, is_split: bool, world: &World) {
         self.debts.retain(|&number, debt| {
             let entry = &mut self.keys[number];
-            let owes = |&node: &usize| owes_removal(world, node, &entry.key);
+            let owes = |&node: &usize| world.owes_removal(node, &entry.key);
             // A side without the new value cannot know the order.
             let sees_rival = |side: &BTreeSet<usize>| {
                 world.cuts.is_empty() && entry.holders.iter().all(|node| side.contains(node))
@@ -309,13 +309,6 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
 /// Whether the rival for this key stores a new value. The others append to the old one.
 fn rival_stores(number: usize) -> bool {
     number.is_multiple_of(2)
-}
-
-fn owes_removal(world: &World, node: usize, key: &str) -> bool {
-    world.nodes[node].up.as_ref().is_some_and(|up| {
-        !up.parts.removals.is_empty()
-            && up.parts.removals.tag_of(up.parts.view.load().hash(key.as_bytes())).is_some()
-    })
 }
 
 fn view_of(world: &World, node: usize) -> ClusterView {
