@@ -120,7 +120,7 @@ impl Purging {
             self.returned.insert_all(&self.borrowed);
         }
         self.returned = self.returned.without(&kept);
-        // Whoever fills a new slot may lack items that only an absent node has.
+        // The nodes that fill a new slot may lack items that only an absent node has.
         let had = self.kept.without(&self.borrowed);
         let owns_more = !kept.without(&borrowed).without(&had).is_empty();
         if owns_more || !known.me.has_own_items() {

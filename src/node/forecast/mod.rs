@@ -179,14 +179,15 @@ impl Forecaster {
         self.evictions = stats.evicted;
         self.simulator.tick(memory, now);
         self.window.update(&self.simulator, &self.real.reads(), now);
-        // The simulation only knows memory, so with flash its misses would mislead.
-        let is_valid = self.real.store.flash().is_none();
-        let namespaces = self.simulator.shape().namespaces.iter().filter(|_| is_valid);
+        let namespaces = self.simulator.shape().namespaces.iter();
         let counts = namespaces
-            .map(|(id, namespace)| (namespace.name().to_owned(), self.simulator.counts(id)));
+            .map(|(id, namespace)| (namespace.name().to_owned(), self.simulator.counts(id)))
+            .filter(|(_, counts)| *counts != SampleCounts::default());
+        // The simulation only knows memory, so with flash its misses would mislead.
+        let has_flash = self.real.store.flash().is_some();
         self.forecast.publish(ForecastResults {
             rate: self.simulator.rate(),
-            counts: counts.filter(|(_, counts)| *counts != SampleCounts::default()).collect(),
+            counts: if has_flash { Vec::new() } else { counts.collect() },
             inputs: self.inputs(),
             prefix_loads: self.prefix_loads.heaviest(now),
         });
