@@ -210,15 +210,28 @@ fn nodes_may_stop_in_any_phase_of_a_drain() {
     assert_nothing_lost(in_each_phase(Activity::Drain));
 }
 
+/// The keys that hit at their primaries. A hedged read may miss at a replica that has evicted the item, so
+/// such a reading is repeated.
+fn hits_of_first(world: &mut World, keys: usize) -> Vec<usize> {
+    let hedged = |world: &World| {
+        world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums().reads_hedged
+    };
+    let requests: String = (0..keys).map(|key| format!("mg {key} u\r\n")).collect();
+    for _ in 0..10 {
+        let before = hedged(world);
+        let answer = ask(world, &mut Client::new(0), &requests);
+        if hedged(world) == before {
+            let hits = (0..).zip(answer.lines()).filter(|&(_, line)| line == "HD");
+            return hits.map(|(key, _)| key).collect();
+        }
+    }
+    panic!("every reading was hedged");
+}
+
 /// Fills five nodes, stops them one after another, and starts them again, the last one `late_ms` after the
 /// others. Returns the keys that have hit before, and those that hit afterwards.
 fn hits_around_a_slow_stop(seed: u64, pause_ms: u64, late_ms: u64) -> [Vec<usize>; 2] {
     const FILLER_KEYS: usize = 1200;
-    let hits = |world: &mut World| {
-        let requests = (0..FILLER_KEYS).map(|key| format!("mg {key} u\r\n")).collect::<Vec<_>>();
-        let answer = ask(world, &mut Client::new(0), &requests.concat());
-        (0..).zip(answer.lines()).filter(|&(_, line)| line == "HD").map(|(key, _)| key).collect()
-    };
     let plan =
         Plan { nodes: MEMBERS, conditions: Conditions::Full, grace_ms: 15_000, ..Plan::DEFAULT };
     let mut world = World::new(seed, &plan);
@@ -226,7 +239,7 @@ fn hits_around_a_slow_stop(seed: u64, pause_ms: u64, late_ms: u64) -> [Vec<usize
     for key in 0..FILLER_KEYS {
         ask(&mut world, &mut Client::new(0), &format!("ms {key} 7000\r\n{:7000}\r\n", ""));
     }
-    let before = hits(&mut world);
+    let before = hits_of_first(&mut world, FILLER_KEYS);
     let mut nodes: Vec<usize> = (0..MEMBERS).collect();
     shuffle(&mut world, &mut nodes);
     for &node in &nodes {
@@ -239,7 +252,7 @@ fn hits_around_a_slow_stop(seed: u64, pause_ms: u64, late_ms: u64) -> [Vec<usize
     advance(&mut world, late_ms);
     world.start_warm(nodes[0]);
     wait_until_settled(&mut world, seed, "after the restart");
-    [before, hits(&mut world)]
+    [before, hits_of_first(&mut world, FILLER_KEYS)]
 }
 
 fn assert_a_slow_stop_loses_nothing(seed: u64, pause_ms: u64, late_ms: u64) {
