@@ -49,9 +49,18 @@ impl FormerRing {
 
     /// What the node `me` remembers once it has applied these rings: the last ring that it was on. If it
     /// has only split off with some of that ring's nodes, the others still know it by the ring before.
+    ///
+    /// A node that has handed over all its slots remembers none. Their new owners have the items, and might
+    /// be unable to pass them back.
     #[must_use]
     pub fn after(former: Option<Self>, rings: &RingState, me: NodeId) -> Option<Self> {
         let ring = rings.read_ring();
+        let has_handed_over = rings.phase == RingPhase::Commit
+            && !rings.will_have(me)
+            && rings.participant(me).is_some_and(|participant| participant.is_complete);
+        if has_handed_over {
+            return None;
+        }
         let has_split_off = |former: &Self| {
             former.cluster != Some(rings.cluster)
                 && ring.nodes().iter().all(|node| former.ring.member(node.id).is_some())
@@ -143,6 +152,7 @@ impl<'a> Bootstrap<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Participant;
     use crate::members::tests::info;
     use crate::tests::{LAYOUT, ring, settled};
 
@@ -221,5 +231,20 @@ mod tests {
         assert_eq!(remembered(&settled(&[2, 3])), [1, 2, 3]);
         assert_eq!(remembered(&split(&[1])), [1, 2, 3]);
         assert_eq!(remembered(&split(&[1, 4])), [1, 4]);
+    }
+
+    #[test]
+    fn a_node_forgets_its_ring_only_if_it_has_handed_over_its_slots() {
+        let me = NodeId(1);
+        let before = settled(&[1, 2, 3]);
+        let remembers = |phase, participant: u64| {
+            let node = NodeId(participant);
+            let participants = [Participant { node, generation: 1, is_complete: true }].into();
+            let next = RingState { phase, new: ring(&[2, 3]), participants, ..before.clone() };
+            FormerRing::after(FormerRing::after(None, &before, me), &next, me).is_some()
+        };
+        assert!(!remembers(RingPhase::Commit, 1));
+        assert!(remembers(RingPhase::HandOver, 1));
+        assert!(remembers(RingPhase::Commit, 2));
     }
 }

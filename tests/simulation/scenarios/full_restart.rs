@@ -210,6 +210,15 @@ fn nodes_may_stop_in_any_phase_of_a_drain() {
     assert_nothing_lost(in_each_phase(Activity::Drain));
 }
 
+/// One node is late, so the others still hide their items when the drained node joins them.
+#[test]
+#[ignore = "full suite"]
+fn a_drained_node_takes_no_slots_back_from_nodes_in_quarantine() {
+    let activity = Activity::Drain(RingPhase::Commit);
+    let pause_ms = LONG_PAUSE_MS;
+    assert_nothing_lost([Restart { seed: 2_998_382, copies: 1, activity, pause_ms, ..PLAIN }]);
+}
+
 /// The keys that hit at their primaries. A hedged read may miss at a replica that has evicted the item, so
 /// such a reading is repeated.
 fn hits_of_first(world: &mut World, keys: usize) -> Vec<usize> {
