@@ -217,12 +217,13 @@ simulations! {
         five_nodes_withstand_an_incompatible_node: FIVE_SPARSE, Faults::of(Kind::IncompatibleRing), check_exactly_once;
         five_nodes_withstand_an_untrusted_node: FIVE_SPARSE, Faults::of(Kind::UntrustedCertificate), check_exactly_once;
         five_nodes_withstand_clock_skew: FIVE, Faults::CLOCK_SKEW, check_exactly_once;
+        // Only busy clients have writes in flight at the moment of the crash.
+        five_busy_nodes_withstand_a_crash: FIVE, Faults::of(Kind::Kill), check_nothing_lost;
     }
     // Each common fault once. The others, and combinations of faults, belong to the full suite.
     quick {
         five_nodes_withstand_a_drain: FIVE_SPARSE, Faults::of(Kind::Leave), check_nothing_lost;
-        // Only busy clients have writes in flight at the moment of the crash.
-        five_nodes_withstand_a_crash: FIVE, Faults::of(Kind::Kill), check_nothing_lost;
+        five_nodes_withstand_a_crash: FIVE_SPARSE, Faults::of(Kind::Kill), check_nothing_lost;
         five_nodes_withstand_a_join: FIVE_SPARSE, Faults::of(Kind::Join), check_nothing_lost;
         five_nodes_withstand_a_warm_restart: FIVE_SPARSE, Faults::of(Kind::WarmRestart), check_nothing_lost;
         five_nodes_withstand_a_stall: FIVE_SPARSE, Faults::of(Kind::Stall), check_nothing_lost;

@@ -82,6 +82,7 @@ fn loss_causes_no_false_deaths() {
 
 /// In small clusters suspicions are frequent, because few other members can be asked to probe.
 #[test]
+#[ignore = "full suite"]
 fn loss_and_delay_cause_no_false_deaths_in_small_clusters() {
     for (nodes, seed) in [(2, 1), (2, 2), (3, 3), (3, 4)] {
         let mut world = World::grown(nodes, GossipConfig::lan(), seed);

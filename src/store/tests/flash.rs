@@ -131,6 +131,7 @@ fn items_are_evicted_when_the_log_comes_round() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn stubs_leave_a_quarter_of_the_memory_to_values() {
     let rig = Rig::new(256 << 20, FlashPolicy { item_size: 100, ..FlashPolicy::default() });
     rig.fill("", 0..300_000, 200);

@@ -199,6 +199,7 @@ fn a_full_store_without_eviction_takes_overwrites_of_the_same_length() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_nearly_full_store_without_eviction_takes_overwrites_of_changing_lengths() {
     let (cache, keys) = filled_without_eviction(5000);
     let (deleted, kept) = keys.split_at(keys.len() / 8);

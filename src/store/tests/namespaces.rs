@@ -351,6 +351,7 @@ fn an_item_that_is_touched_after_a_change_is_protected_by_its_new_namespace() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn no_single_write_has_to_move_all_items_into_their_new_namespace() {
     const MEMORY: u64 = 256 * MIB;
     for len in [1000, 100_000] {
@@ -401,6 +402,7 @@ fn items_make_room_once_another_node_is_their_primary() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn replicas_take_their_share_of_a_full_store() {
     for (copies, percent) in [("all", 48..=52), ("hot", 8..=12), ("1", 0..=2)] {
         let tenants = Tenants::new(&format!("default,copies={copies}"));
@@ -486,6 +488,7 @@ fn many_namespaces_hit_about_as_often_as_none() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_accounts_stay_right_under_random_changes() {
     let lists = [
         "",

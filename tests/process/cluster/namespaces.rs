@@ -71,6 +71,7 @@ fn a_bulk_writer_evicts_neither_a_minimum_nor_a_lock() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_file_with_a_mistake_leaves_the_namespaces_alone() {
     let config = "copies = 'hot'\n[namespaces.jobs]\nprefix = 'job/'\nmax = '1k'\nwhen-full = 'refuse'\ncopies = 2";
     let cluster = Cluster::builder().nodes(2).profile("local").memory_mb(8).config(config).start();

@@ -45,6 +45,7 @@ fn assert_restart_loses_nothing(meanwhile: impl Fn(&[Node])) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_immediate_restart_of_the_first_node_loses_no_write() {
     assert_restart_loses_nothing(|_| {});
 }

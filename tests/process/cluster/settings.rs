@@ -53,6 +53,7 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_change_is_pending_until_every_node_has_it() {
     let cluster = Cluster::builder().nodes(3).config("").start();
     cluster[0].connect().ask("set key-7 0 0 1\r\nx\r\n", "STORED\r\n");

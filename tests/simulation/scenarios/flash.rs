@@ -97,6 +97,7 @@ fn commands_work_on_values_on_flash_through_any_node() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn another_owner_answers_while_a_disk_hangs_or_fails() {
     let faults: [fn(&mut NodeDisk); 2] =
         [|disk| disk.busy_until_ms = u64::MAX, |disk| disk.bytes.fail(Some(ErrorKind::Other))];

@@ -60,6 +60,7 @@ fn copies_of_first(world: &World, keys: usize) -> usize {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn an_outdated_node_changes_nothing_even_after_it_has_been_alone() {
     let mut world = World::new(1, &Plan { nodes: 5, grace_ms: 5000, ..THREE });
     wait_until_settled(&mut world, 1, "at the start");

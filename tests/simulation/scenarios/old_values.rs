@@ -1011,6 +1011,7 @@ fn items_that_arrive_after_a_newer_write_was_evicted_are_sent_again() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn the_items_that_a_fallback_node_drops_at_a_heal_are_counted() {
     let mut world = World::new(1, &Plan { copies: 2, ..FIVE });
     wait_until_settled(&mut world, 1, "at the start");

@@ -116,6 +116,7 @@ fn both_sides_of_a_partition_keep_their_items() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn a_flush_during_a_stall_takes_no_other_item() {
     let mut cluster = BusyCluster::new(2);
     cluster.world.stall(2, 8000);

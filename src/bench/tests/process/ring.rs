@@ -158,6 +158,7 @@ fn movement_is_what_the_literature_predicts() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn only_the_algorithms_that_use_a_parameter_get_a_row_for_each_value() {
     let options = "--nodes 3,5..6 --algo ringcached,jump --copies 2 --slots 2^10,2^12";
     assert_eq!(rows(options).len(), 3 * 3);
@@ -235,6 +236,7 @@ fn popular_keys_overload_a_node() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn keys_come_from_a_file_or_from_stdin() {
     let folder = TempDir::new().unwrap();
     fs::write(folder.path().join("a<b.txt"), "user:1\n".repeat(3)).unwrap();
@@ -326,6 +328,7 @@ fn a_default_run_covers_three_plain_sizes_and_two_zoned_clusters() {
 
 /// A clumsy way of adding them would make a rival look worse than it is.
 #[test]
+#[ignore = "full suite"]
 fn rivals_keep_their_strengths_with_copies_zones_and_weights() {
     let rows =
         rows("--nodes 12 --zones 3 --weights 1,2 --changes 2 --algo jump,anchor,rendezvous,maglev");

@@ -112,6 +112,7 @@ fn replies_match_the_recording() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn replies_match_the_recording_when_split_at_every_byte() {
     for exchange in exchanges() {
         let piece = if exchange.request.contains("*10") { 4093 } else { 1 };
@@ -120,6 +121,7 @@ fn replies_match_the_recording_when_split_at_every_byte() {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn replies_match_the_recording_when_pipelined() {
     for exchange in exchanges().iter().filter(|exchange| !exchange.reply.ends_with("<EOF>")) {
         let mut client = client(exchange);

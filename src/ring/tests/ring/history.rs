@@ -80,6 +80,7 @@ fn moved(cluster: Cluster, size: usize, kind: Change) -> f64 {
 }
 
 #[test]
+#[ignore = "full suite"]
 fn equal_nodes_move_the_minimum() {
     assert_minimal_movement(&[2, 3]);
 }
