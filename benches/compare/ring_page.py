@@ -24,7 +24,7 @@ PART = re.compile(
     r"|\((?P<picture>pictures/ring-benchmark(?:-(?P<chart>[\w-]+))?\.svg)\)",
     re.MULTILINE,
 )
-TABLE = re.compile(r"^(?:With .*:\n\n)?(?P<rows>NODES  .*\n(?: *[\d,]+  .*\n)+)", re.MULTILINE)
+TABLE = re.compile(r"^(?:With .*:\n\n)?(?P<rows>NODES  .*\n(?:\n? *[\d,]+  .*\n)+)", re.MULTILINE)
 
 
 def build():
