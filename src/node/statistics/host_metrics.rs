@@ -167,14 +167,23 @@ mod tests {
 
         let scrape = render(statistics, statistics.clock.now());
         let mut expected = samples(&scrape);
-        let cpu = expected.iter().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-        assert_ne!(cpu.unwrap(), "0", "fractions of a second count");
         expected.retain(|line| !line.starts_with("process_"));
         expected.retain(|line| {
             !line.starts_with("ringcached_request_duration_")
                 || line.contains(r#"command="get",path="local""#)
         });
         assert_eq!(samples(&reported), expected);
+    }
+
+    #[test]
+    fn a_scrape_has_the_cpu_time_with_its_fractions_of_a_second() {
+        let node = node_of(&[NodeId(0)], &Arc::new(AtomicU64::new(START_MS)));
+        // The system counts in ticks, so a new process may have none yet.
+        let mut readings = std::iter::repeat_with(|| ringcached_os::CpuTime::so_far().total());
+        let used = readings.find(|used| used.subsec_millis() > 0).unwrap();
+        let scrape = render(&node.statistics, node.statistics.clock.now());
+        let cpu = scrape.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
+        assert!(cpu.unwrap().parse::<f64>().unwrap() >= used.as_secs_f64(), "{scrape}");
     }
 
     #[test]
