@@ -225,7 +225,7 @@ fn hits_of_first(world: &mut World, keys: usize) -> Vec<usize> {
     let hedged = |world: &World| {
         world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums().reads_hedged
     };
-    let requests: String = (0..keys).map(|key| format!("mg {key} u\r\n")).collect();
+    let requests = (0..keys).map(|key| format!("mg {key} u\r\n")).collect::<Vec<_>>().concat();
     for _ in 0..10 {
         let before = hedged(world);
         let answer = ask(world, &mut Client::new(0), &requests);
