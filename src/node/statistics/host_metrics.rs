@@ -176,17 +176,6 @@ mod tests {
     }
 
     #[test]
-    fn a_scrape_has_the_cpu_time_with_its_fractions_of_a_second() {
-        let node = node_of(&[NodeId(0)], &Arc::new(AtomicU64::new(START_MS)));
-        // The system counts in ticks, so a new process may have none yet.
-        let mut readings = std::iter::repeat_with(|| ringcached_os::CpuTime::so_far().total());
-        let used = readings.find(|used| used.subsec_millis() > 0).unwrap();
-        let scrape = render(&node.statistics, node.statistics.clock.now());
-        let cpu = scrape.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-        assert!(cpu.unwrap().parse::<f64>().unwrap() >= used.as_secs_f64(), "{scrape}");
-    }
-
-    #[test]
     fn a_late_recorder_gets_the_counts_since_the_start() {
         let hosts = [recorder(), recorder()];
         let mut node = HostMetrics::new("test", "a");

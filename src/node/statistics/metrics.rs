@@ -96,3 +96,24 @@ pub(super) fn histogram(group: &CommandLatencies) -> Vec<MetricSeries> {
     series.push(MetricSeries::new(LATENCY_COUNT, &labels, below as f64));
     series
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::node_of;
+    use ringcached_replication::testing::START_MS;
+    use ringcached_ring::NodeId;
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicU64;
+
+    #[test]
+    fn a_scrape_has_the_cpu_time_with_its_fractions_of_a_second() {
+        let node = node_of(&[NodeId(0)], &Arc::new(AtomicU64::new(START_MS)));
+        // The system counts in ticks, so a new process may have none yet.
+        let mut readings = std::iter::repeat_with(|| ringcached_os::CpuTime::so_far().total());
+        let used = readings.find(|used| used.subsec_millis() > 0).unwrap();
+        let scrape = render(&node.statistics, node.statistics.clock.now());
+        let cpu = scrape.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
+        assert!(cpu.unwrap().parse::<f64>().unwrap() >= used.as_secs_f64(), "{scrape}");
+    }
+}
