@@ -156,7 +156,7 @@ def main():
         measure.require_current(rivals)
     rows = [read_row(options, nodes, size) for nodes in (1, 3) for size in (4000, 100_000)]
     table = measure.captioned_table(
-        "Uniform reads of five times the memory, over extstore, which has twemproxy in front of three nodes",
+        "Uniform reads with five times as much data as memory, relative to extstore (behind twemproxy on three nodes)",
         ["Nodes", "Values", "CPU per read", "p99", "Bytes written per byte on flash"],
         rows,
     )
