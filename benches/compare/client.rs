@@ -1,8 +1,7 @@
 //! Reads per second of CPU, of client and servers together: with the client that knows the ring, and
 //! with plain connections to any node. Three nodes run on this machine.
 //!
-//! It also compares reads in the memory of a node in this process with reads through a connection, and
-//! counts the reads that a near cache leaves to the nodes.
+//! It also compares reads in the memory of a node in this process with reads through a connection.
 //!
 //! `cargo bench --bench client` prints the median and the range of the rounds.
 
@@ -19,12 +18,9 @@ mod support {
 }
 
 use rand::{RngExt, SeedableRng};
-use rand_distr::Zipf;
 use rand_xoshiro::SplitMix64;
 use ringcached::LocalNode;
 use ringcached_client::{Client, ClientError};
-use ringcached_protocol::item::Key;
-use ringcached_store::Store;
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
 use std::net::SocketAddr;
@@ -51,11 +47,6 @@ const REPLY_BYTES: usize = 6 + 2 + VALUE.len() + 2;
 
 fn start_cluster() -> Cluster {
     Cluster::builder().nodes(3).threads(1).memory_mb(256).flags("--admin-listen off").start()
-}
-
-/// The reads that the nodes have executed.
-fn executed_reads(cluster: &Cluster) -> usize {
-    cluster.iter().map(|node| node.count("stats", "cmd_get")).sum()
 }
 
 /// The CPU time of all nodes and of this process.
@@ -155,48 +146,6 @@ async fn fill(cache: &Client, numbers: Range<usize>) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Reads a million keys by Zipf's law, with a near cache for one percent of the nodes' memory.
-async fn count_near_reads() -> Result<(), Failed> {
-    const COUNT: usize = 1_000_000;
-    const READS: usize = 2_000_000;
-    let cluster = start_cluster();
-    let item_bytes =
-        Store::item_bytes(Key::new(b"key-00000000").map_err(|_| "no key")?, VALUE.len());
-    let near_bytes = (COUNT * item_bytes / 100) as u64;
-    let cache = Client::builder().nodes([cluster[0].address().to_string()]).near_cache(near_bytes);
-    let cache = cache.connect().await?;
-    fill(&cache, 0..COUNT).await?;
-    let ranks = Zipf::new(COUNT as f64, 0.99).expect("both are positive");
-    // The first half fills the cache.
-    let mut requests = Vec::new();
-    for half in 0..2 {
-        let before = executed_reads(&cluster);
-        let mut tasks = JoinSet::new();
-        for task in 0..TASKS {
-            let cache = cache.clone();
-            tasks.spawn(async move {
-                let mut random = SplitMix64::seed_from_u64((half * TASKS + task) as u64);
-                for _ in 0..READS / 2 / TASKS {
-                    let rank = random.sample(ranks) as usize - 1;
-                    // Scatter the popular keys over the key space.
-                    let number = rank * 7_919 % COUNT;
-                    cache.get(format!("key-{number:08}")).await?.ok_or("a miss")?;
-                }
-                Ok::<_, Failed>(())
-            });
-        }
-        while let Some(done) = tasks.join_next().await {
-            done??;
-        }
-        requests.push(executed_reads(&cluster) - before);
-    }
-    println!(
-        "near cache, {near_bytes} bytes for {COUNT} items: {:.1} % of the reads leave the process",
-        requests[1] as f64 * 200.0 / READS as f64
-    );
-    Ok(())
-}
-
 async fn compare() -> Result<(), Failed> {
     let cluster = start_cluster();
     let cache = Client::connect([cluster[0].address().to_string()]).await?;
@@ -264,7 +213,6 @@ fn main() {
     let done = runtime.map_err(Failed::from).and_then(|runtime| {
         runtime.block_on(async {
             compare_local_node().await?;
-            count_near_reads().await?;
             compare().await
         })
     });

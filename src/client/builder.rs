@@ -2,7 +2,6 @@
 
 use super::cluster::ClusterClient;
 use super::commands::Backend;
-use super::near::NearCache;
 use super::node::{ClientCredentials, ClientTls, LoginSigner, Options, Redacted, ServerNode};
 use super::request::RELATIVE_S_MAX;
 use super::topology::{Discovered, Shards, discover};
@@ -39,7 +38,6 @@ impl Default for ClientBuilder {
             timeout: Duration::from_secs(1),
             credentials: None,
             tls: None,
-            near: None,
             zone: None,
             ring_seed: OnceLock::new(),
         };
@@ -113,17 +111,6 @@ impl ClientBuilder {
         self
     }
 
-    /// Keeps up to so many bytes of items in the memory of this process, so that repeated reads need
-    /// no request. The nodes announce changes, usually within a millisecond. If a node does not answer
-    /// any more, its items may be outdated for up to three seconds.
-    ///
-    /// Clones of the client share this memory. It works only with the nodes of `ringcached`.
-    #[must_use]
-    pub fn near_cache(mut self, bytes: u64) -> Self {
-        self.options.near = (bytes > 0).then(|| Arc::new(NearCache::new(bytes)));
-        self
-    }
-
     /// Connects to the first node that answers, and learns of the others.
     ///
     /// # Errors
@@ -142,9 +129,7 @@ impl ClientBuilder {
             Discovered::Cluster(ring) => {
                 Backend::Cluster(ClusterClient::spawn(self.nodes, *ring, &options).await?)
             }
-            Discovered::Servers(list) => {
-                Backend::Shards(Shards::start(seeds, *list, &options).await?)
-            }
+            Discovered::Servers(list) => Backend::Shards(Shards::start(seeds, *list, &options)),
         };
         Ok(Client::new(backend, options, None))
     }

@@ -2,7 +2,6 @@
 
 use super::cluster::RunningCluster;
 use super::embedded::EmbeddedNode;
-use super::near::NearCache;
 use super::node::Options;
 use super::reply::{MetaReply, ReplyStatus};
 use super::request::{WireKey, ttl_s};
@@ -10,7 +9,6 @@ use super::topology::Shards;
 use super::{ClientBuilder, ClientError};
 use bytes::Bytes;
 use ringcached_protocol::item::Key;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::ControlFlow;
@@ -84,51 +82,17 @@ impl Client {
         matches!(self.backend, Backend::Cluster(_))
     }
 
-    /// The near cache, if the client has one.
-    pub(super) fn near(&self) -> Option<&NearCache> {
-        self.options.near.as_deref()
-    }
-
-    /// Reads an item without a request, if the client keeps it, or a node in this process owns it. A
-    /// kept one must not expire within `margin_s`, if that is given.
-    pub(super) fn read_in_memory(
-        &self,
-        key: WireKey<'_>,
-        margin_s: Option<u64>,
-    ) -> ControlFlow<Option<Bytes>> {
-        let margin = Duration::from_secs(margin_s.unwrap_or(0));
-        match self.near().and_then(|near| near.get(key.key, margin)) {
-            Some(value) => ControlFlow::Break(Some(value)),
-            None => self.read_in_place(key, margin_s),
-        }
-    }
-
-    /// Reads an item by `mg` with these flags, and keeps it in the near cache.
+    /// Reads an item by `mg` with these flags.
     pub(super) async fn read(
         &self,
         key: WireKey<'_>,
         flags: &str,
     ) -> Result<MetaReply, ClientError> {
-        let flags = self.read_flags(flags);
-        let read = self.near().map(|near| near.begin_read(key.key));
-        let write = |out: &mut Vec<u8>| key.command("mg", &flags, out);
-        let reply = self.send(key, Repeat::Hedged, write).await?;
-        if let Some(read) = read {
-            read.keep(&reply);
-        }
-        Ok(reply)
+        self.send(key, Repeat::Hedged, |out| key.command("mg", flags, out)).await
     }
 
-    /// The flags of a read. With a near cache, the node also has to tell the time that the item has
-    /// left, and to announce its next change.
-    pub(super) fn read_flags<'f>(&self, flags: &'f str) -> Cow<'f, str> {
-        match self.near() {
-            Some(_) => Cow::Owned(format!("{flags} t A")),
-            None => Cow::Borrowed(flags),
-        }
-    }
-
-    fn read_in_place(
+    /// Reads an item without a request, if a node in this process is its primary.
+    pub(super) fn read_in_place(
         &self,
         key: WireKey<'_>,
         recache_s: Option<u64>,
@@ -145,7 +109,7 @@ impl Client {
     /// See [`ClientError`], here and for all other commands.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, ClientError> {
         let key = WireKey::new(key.as_ref())?;
-        if let ControlFlow::Break(found) = self.read_in_memory(key, None) {
+        if let ControlFlow::Break(found) = self.read_in_place(key, None) {
             // Other tasks of this thread get their turn after many such reads.
             consume_budget().await;
             return Ok(found);
@@ -162,7 +126,7 @@ impl Client {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<VersionedValue>, ClientError> {
         let key = WireKey::new(key.as_ref())?;
-        let reply = self.send(key, Repeat::Hedged, |out| key.command("mg", " v c", out)).await?;
+        let reply = self.read(key, " v c").await?;
         let version = reply.version;
         Ok(reply.into_value().map(|value| VersionedValue { value, version }))
     }
@@ -179,19 +143,15 @@ impl Client {
         let mut found = BTreeMap::new();
         let mut missing = Vec::new();
         for key in keys {
-            match self.read_in_memory(WireKey::new(key.as_ref())?, None) {
+            match self.read_in_place(WireKey::new(key.as_ref())?, None) {
                 ControlFlow::Break(value) => found.extend(value.map(|value| (key, value))),
                 ControlFlow::Continue(()) => missing.push(key),
             }
         }
         let keys = missing.iter().map(|key| WireKey::new(key.as_ref()));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
-        let begin = |near| keys.iter().map(move |key| NearCache::begin_read(near, key.key));
-        let kept: Vec<_> = self.near().into_iter().flat_map(begin).collect();
-        let flags = self.read_flags(" v");
-        let write = |key: WireKey<'_>, out: &mut Vec<u8>| key.command("mg", &flags, out);
+        let write = |key: WireKey<'_>, out: &mut Vec<u8>| key.command("mg", " v", out);
         let replies = self.send_all(&keys, Repeat::Hedged, write).await?;
-        replies.iter().zip(kept).for_each(|(reply, read)| read.keep(reply));
         for (key, reply) in missing.into_iter().zip(replies) {
             found.extend(reply.accepted()?.into_value().map(|value| (key, value)));
         }
@@ -211,7 +171,7 @@ impl Client {
         let key = WireKey::new(key.as_ref())?;
         let flags = time_to_live(ttl.into());
         let write = |out: &mut Vec<u8>| key.store(&flags, value.as_ref(), out);
-        self.change(key, Repeat::Always, write).await.map(drop)
+        self.send(key, Repeat::Always, write).await.map(drop)
     }
 
     /// Stores an item if there is none. Returns whether it did.
@@ -251,7 +211,7 @@ impl Client {
         let mode = if by < 0 { "MD" } else { "MI" };
         let flags = format!(" v {mode} D{} N0 J{}", by.unsigned_abs(), by.max(0));
         let write = |out: &mut Vec<u8>| key.command("ma", &flags, out);
-        let reply = self.change(key, Repeat::IfNotSent, write).await?;
+        let reply = self.send(key, Repeat::IfNotSent, write).await?;
         let number = reply.value.as_deref().and_then(|text| std::str::from_utf8(text).ok());
         let number = number.and_then(|text| text.trim_end().parse().ok());
         number.ok_or_else(|| ClientError::InvalidReply(reply.value.unwrap_or_default()))
@@ -268,7 +228,7 @@ impl Client {
     ) -> Result<bool, ClientError> {
         let key = WireKey::new(key.as_ref())?;
         let flags = format!(" T{}", ttl_s(ttl.into()));
-        let reply = self.change(key, Repeat::Always, |out| key.command("mg", &flags, out)).await?;
+        let reply = self.send(key, Repeat::Always, |out| key.command("mg", &flags, out)).await?;
         Ok(reply.status == ReplyStatus::Done)
     }
 
@@ -278,7 +238,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         let key = WireKey::new(key.as_ref())?;
-        let reply = self.change(key, Repeat::Always, |out| key.command("md", "", out)).await?;
+        let reply = self.send(key, Repeat::Always, |out| key.command("md", "", out)).await?;
         Ok(reply.status == ReplyStatus::Done)
     }
 
@@ -293,23 +253,8 @@ impl Client {
         let key = WireKey::new(key)?;
         let flags = format!("{condition}{}", time_to_live(ttl));
         let write = |out: &mut Vec<u8>| key.store(&flags, value, out);
-        let reply = self.change(key, Repeat::IfNotSent, write).await?;
+        let reply = self.send(key, Repeat::IfNotSent, write).await?;
         Ok(reply.status == ReplyStatus::Done)
-    }
-
-    /// Sends a request that changes an item.
-    pub(super) async fn change(
-        &self,
-        key: WireKey<'_>,
-        repeat: Repeat,
-        write: impl Fn(&mut Vec<u8>),
-    ) -> Result<MetaReply, ClientError> {
-        let reply = self.send(key, repeat, write).await;
-        // The notice of the change may arrive after the reply.
-        if let Some(near) = self.near() {
-            near.forget(key.key);
-        }
-        reply
     }
 
     /// Sends a request for one key.

@@ -2,10 +2,8 @@
 //! and the replies come in the same order.
 
 use super::ClientError;
-use super::near::NearCache;
 use super::reply::{MetaReply, invalid};
-use bytes::{Buf, Bytes, BytesMut};
-use ringcached_protocol::memcache::ChangeNotice;
+use bytes::{Bytes, BytesMut};
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -25,13 +23,10 @@ const READ_BYTES: usize = 16 << 10;
 /// A buffer for requests that grew beyond this size is not kept.
 const OUTPUT_BYTES_KEPT: usize = 256 << 10;
 
-/// A node that announces changes says each second that it is alive.
-const SILENCE_MAX: Duration = Duration::from_millis(2500);
-
 /// Checks for late replies in one timeout.
 const CHECKS_PER_TIMEOUT: u32 = 8;
 
-/// The longest pause between two checks, which adds to the age of what a near cache returns.
+/// The longest pause between two checks.
 const CHECK_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// A connection, which closes when this is dropped.
@@ -50,16 +45,12 @@ struct RequestQueue {
     /// Limits the requests under way.
     room: Semaphore,
     timeout: Duration,
-    /// Hears of changes.
-    near: Option<Arc<NearCache>>,
 }
 
 #[derive(Debug, Default)]
 struct RequestQueueState {
     output: Vec<u8>,
     waiting: VecDeque<Waiting>,
-    /// When the node last announced changes, or said that there are none. None on other connections.
-    announced: Option<Instant>,
     /// Why the connection has ended.
     end: Option<ClientError>,
 }
@@ -77,22 +68,16 @@ struct Waiting {
 }
 
 impl PipelinedConnection {
-    /// Runs a connection on a stream, in a task of its own. `timeout` limits the time of a reply. If
-    /// the node is asked for notices of changes, `near` gets them.
+    /// Runs a connection on a stream, in a task of its own. `timeout` limits the time of a reply.
     pub(super) fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         timeout: Duration,
-        near: Option<Arc<NearCache>>,
     ) -> Self {
         let queue = Arc::new(RequestQueue {
-            state: Mutex::new(RequestQueueState {
-                announced: near.as_ref().map(|_| Instant::now()),
-                ..RequestQueueState::default()
-            }),
+            state: Mutex::default(),
             has_output: Notify::new(),
             room: Semaphore::new(REQUESTS_MAX as usize),
             timeout,
-            near,
         });
         let open = OpenQueue(Arc::clone(&queue));
         let task = tokio::spawn(async move {
@@ -223,9 +208,6 @@ impl RequestQueue {
     /// Gives all complete replies to the tasks that wait for them.
     fn pass_on(&self, input: &mut BytesMut) -> Result<(), ClientError> {
         loop {
-            if let Some(near) = &self.near {
-                self.take_notices(near, input);
-            }
             let Some(mut reply) = MetaReply::take(input)? else {
                 return self.check_incomplete(input);
             };
@@ -257,25 +239,12 @@ impl RequestQueue {
         Ok(())
     }
 
-    /// Takes the notices of changes, which no request has asked for one by one.
-    fn take_notices(&self, near: &NearCache, input: &mut BytesMut) {
-        while let Some(end) = memchr::memchr(b'\n', input)
-            && let Some(notice) = ChangeNotice::parse(&input[..end])
-        {
-            near.apply_notice(notice);
-            input.advance(end + 1);
-            self.state.locked().announced = Some(Instant::now());
-        }
-    }
-
-    /// Ends when a reply is late, or the notices of changes fail to come.
+    /// Ends when a reply is late.
     async fn watch(&self) -> ClientError {
         loop {
             sleep((self.timeout / CHECKS_PER_TIMEOUT).min(CHECK_PAUSE_MAX)).await;
             let state = self.state.locked();
-            if state.waiting.front().is_some_and(|first| first.since.elapsed() > self.timeout)
-                || state.announced.is_some_and(|last| last.elapsed() > SILENCE_MAX)
-            {
+            if state.waiting.front().is_some_and(|first| first.since.elapsed() > self.timeout) {
                 return ClientError::TimedOut;
             }
         }
@@ -289,8 +258,5 @@ impl RequestQueue {
         state.output = Vec::new();
         // So do those that wait for room.
         self.room.close();
-        if let Some(near) = &self.near {
-            near.apply_notice(ChangeNotice::All);
-        }
     }
 }

@@ -98,15 +98,6 @@ pub enum ClientOptionError {
     /// The servers cannot share keys, for example because one is listed twice.
     #[error(transparent)]
     Servers(RingError),
-    /// A near cache needs servers that announce changes, and this one does not.
-    #[error("{address} cannot announce changes for a near cache: {reply}")]
-    #[non_exhaustive]
-    NearCacheUnsupported {
-        /// The address of the server.
-        address: String,
-        /// Its reply when it was asked to.
-        reply: ErrorReply,
-    },
 }
 
 impl ClientError {

@@ -91,7 +91,7 @@ impl Client {
         let key = WireKey::new(key)?;
         let seconds = ttl_s(Some(ttl));
         let renewed_s = renewed_s(ttl);
-        if let ControlFlow::Break(Some(value)) = self.read_in_memory(key, Some(renewed_s))
+        if let ControlFlow::Break(Some(value)) = self.read_in_place(key, Some(renewed_s))
             && let Some(value) = (form.read)(&value)
         {
             return Ok(value);
@@ -120,8 +120,7 @@ impl Client {
         renewed_s: u64,
     ) -> Result<FetchPlan<'a, T>, ClientError> {
         // Asking to recache is a write. A plain read also succeeds while writes wait or fail.
-        let flags = if self.near().is_some() { " v c" } else { " v c t" };
-        let mut reply = self.read(key, flags).await?;
+        let mut reply = self.read(key, " v c t").await?;
         let is_plain = !reply.won && !reply.is_pending;
         let mut asks = is_plain
             && (reply.value.is_none() || reply.left_s.is_some_and(|left_s| left_s < renewed_s));
@@ -173,7 +172,7 @@ impl Client {
             if value.is_some() {
                 // Another version of the program has stored it.
                 let flags = format!(" C{version}");
-                self.change(key, Repeat::Always, |out| key.command("md", &flags, out)).await?;
+                self.send(key, Repeat::Always, |out| key.command("md", &flags, out)).await?;
             }
             sleep(Duration::from_millis(pause_ms)).await;
             pause_ms = (2 * pause_ms).min(*LOOK_PAUSES_MS.end());
@@ -227,7 +226,7 @@ impl RecacheRight<'_> {
     async fn store(mut self, ttl_s: u64, value: &[u8]) {
         let flags = format!(" C{} T{ttl_s}", self.version);
         let write = |out: &mut Vec<u8>| self.key.store(&flags, value, out);
-        if self.client.change(self.key, Repeat::Always, write).await.is_ok() {
+        if self.client.send(self.key, Repeat::Always, write).await.is_ok() {
             self.version = 0;
         }
     }

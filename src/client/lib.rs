@@ -23,7 +23,6 @@
 //! | set timeouts, a login or TLS | [`Client::builder`] |
 //! | read from copies in your own zone | [`ClientBuilder::zone`] |
 //! | compute a missing value once, however many programs ask | [`Client::get_or_fetch`] |
-//! | keep hot items in this process | [`ClientBuilder::near_cache`] |
 //! | run a job on one machine at a time | [`Client::lock`] |
 //!
 //! The crate's `examples` folder has programs that you can run against a node.
@@ -56,7 +55,6 @@ mod fetch;
 mod json;
 mod key_dump;
 mod lock;
-mod near;
 mod node;
 mod remote;
 mod reply;
@@ -79,7 +77,7 @@ pub mod internal {
     pub use crate::builder::as_operator;
     pub use crate::cluster::{
         AnsweredValue, BatchPace, ClusterClient, ClusterStatus, DispatchCounts, FlushOutcome,
-        PendingBatch, ReplyRoom, ReplyTerms, RequestAnswer, RequestSet, SavedClient,
+        PendingBatch, ReplyRoom, RequestAnswer, RequestSet, SavedClient,
     };
     pub use crate::embedded::{EmbeddedNode, embedded_client};
     pub use crate::key_dump::{DumpedKey, KeyDump};

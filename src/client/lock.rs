@@ -87,8 +87,8 @@ impl Client {
     }
 
     /// Takes one of several permits, and waits as long as other programs have them all. Those who wait
-    /// are not served in order. With a [near cache](super::ClientBuilder::near_cache) the nodes tell
-    /// when a permit is free; otherwise the client asks twice a second.
+    /// are not served in order. No node tells when a permit is free, so the client polls, at least
+    /// twice a second.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -112,14 +112,8 @@ impl Client {
                     }
                 }
             }
-            match self.near().and_then(|near| near.until_changed(&keys)) {
-                Some(changed) => changed.await,
-                // No node tells when a lock is released.
-                None => {
-                    sleep(pause).await;
-                    pause = (2 * pause).min(longest);
-                }
-            }
+            sleep(pause).await;
+            pause = (2 * pause).min(longest);
         }
     }
 
@@ -277,6 +271,6 @@ impl HeldLock {
     async fn release(&self, client: &Client) -> Result<(), ClientError> {
         let key = WireKey::new(self.key.as_bytes())?;
         let flags = format!(" C{}", self.token);
-        client.change(key, Repeat::Always, |out| key.command("md", &flags, out)).await.map(drop)
+        client.send(key, Repeat::Always, |out| key.command("md", &flags, out)).await.map(drop)
     }
 }

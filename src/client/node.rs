@@ -2,11 +2,9 @@
 
 use super::ClientError;
 use super::connection::PipelinedConnection;
-use super::near::NearCache;
 use super::reply::{MetaReply, ReplyStatus, invalid};
 use super::ring::seed_in;
 use bytes::BytesMut;
-use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_protocol::memcache::text::operator_login;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -34,7 +32,7 @@ pub(super) struct ServerNode {
     tls_name: String,
     options: Arc<Options>,
     /// Those for requests. Another one is for requests that another node did not answer: one that still
-    /// waits for that node may hold up those behind it. The last one is for notices of changes.
+    /// waits for that node may hold up those behind it.
     connections: Box<[SharedConnection]>,
     next: AtomicUsize,
 }
@@ -66,9 +64,7 @@ impl ServerNode {
             tls_name: tls_name.unwrap_or(host_of(&address)).to_owned(),
             address,
             options: Arc::clone(options),
-            connections: (0..options.connections + 2)
-                .map(|_| SharedConnection::default())
-                .collect(),
+            connections: (0..=options.connections).map(|_| SharedConnection::default()).collect(),
             next: AtomicUsize::new(0),
         })
     }
@@ -92,14 +88,7 @@ impl ServerNode {
             }
         };
         let replies = connection.request(count, write).await;
-        let mut replies = replies.map_err(|why| RequestFailure { why, was_sent: true })?;
-        if self.options.near.is_some() && !self.announces_changes() {
-            // The node may announce changes, but not to this client.
-            for reply in &mut replies {
-                reply.is_tracked = false;
-            }
-        }
-        Ok(replies)
+        replies.map_err(|why| RequestFailure { why, was_sent: true })
     }
 
     /// Sends a line that gets one reply, and waits no longer than the timeout.
@@ -113,22 +102,6 @@ impl ServerNode {
     /// Opens a connection that is not shared, and logs in. The caller limits the time.
     pub(super) async fn open_stream(&self) -> Result<Box<dyn ByteStream>, ClientError> {
         self.options.open_stream(&self.address, &self.tls_name).await
-    }
-
-    /// Whether the node announces changes to this client. If not, it is asked to.
-    pub(super) fn announces_changes(self: &Arc<Self>) -> bool {
-        let shared = &self.connections[self.options.connections + 1];
-        let is_open = shared.current().is_some();
-        if !is_open && shared.may_open() {
-            let node = Arc::clone(self);
-            tokio::spawn(async move { node.watch_changes().await });
-        }
-        is_open
-    }
-
-    /// Asks the node to announce changes to the near cache.
-    pub(super) async fn watch_changes(self: &Arc<Self>) -> Result<(), ClientError> {
-        self.open(self.options.connections + 1).await.map(drop)
     }
 
     /// Opens a connection in a task of its own: it goes on if the request is given up.
@@ -147,7 +120,7 @@ impl ServerNode {
             if let Some((_, why)) = failure.as_ref().filter(|(at, _)| at.elapsed() < REST) {
                 return Err(why.clone());
             }
-            let connected = timeout(node.options.timeout, node.connect(number)).await;
+            let connected = timeout(node.options.timeout, node.connect()).await;
             match connected.unwrap_or(Err(ClientError::TimedOut)) {
                 Ok(connection) => {
                     *failure = None;
@@ -165,21 +138,11 @@ impl ServerNode {
         opened.await.map_err(|why| ClientError::disconnected(why.into()))?
     }
 
-    async fn connect(&self, number: usize) -> Result<PipelinedConnection, ClientError> {
-        let near = if number > self.options.connections { self.options.near.clone() } else { None };
+    async fn connect(&self) -> Result<PipelinedConnection, ClientError> {
         let stream = self.open_stream().await?;
-        let connection = PipelinedConnection::start(stream, self.options.timeout, near.clone());
+        let connection = PipelinedConnection::start(stream, self.options.timeout);
         if self.options.ring_seed.get().is_some() {
             self.check_cluster(&connection).await?;
-        }
-        if let Some(near) = near {
-            let replies = connection.request(1, |out| out.extend_from_slice(b"watch changes\r\n"));
-            if let Some(ReplyStatus::Refused(why)) = replies.await?.pop().map(|reply| reply.status)
-            {
-                return Err(ClientError::refused(why));
-            }
-            // Changes of what was read before were not announced to this client.
-            near.apply_notice(ChangeNotice::All);
         }
         Ok(connection)
     }
@@ -224,7 +187,6 @@ pub(super) struct Options {
     pub(super) timeout: Duration,
     pub(super) credentials: Option<ClientCredentials>,
     pub(super) tls: Option<ClientTls>,
-    pub(super) near: Option<Arc<NearCache>>,
     /// The zone whose nodes are preferred for reads.
     pub(super) zone: Option<String>,
     /// The seed of the first ring that the client has read. It identifies the cluster, because it
@@ -378,12 +340,6 @@ impl std::fmt::Debug for ClientTls {
 }
 
 impl SharedConnection {
-    /// Whether nobody opens the connection, or has just failed to.
-    fn may_open(&self) -> bool {
-        let failure = self.opening.try_lock();
-        failure.is_ok_and(|last| last.as_ref().is_none_or(|(at, _)| at.elapsed() >= REST))
-    }
-
     fn current(&self) -> Option<Arc<PipelinedConnection>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         open.as_ref().filter(|connection| connection.end().is_none()).cloned()

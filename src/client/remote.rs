@@ -78,7 +78,7 @@ impl RemoteServer {
 
     /// Talks to the server at the other end of a stream.
     pub fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static, timeout: Duration) -> Self {
-        Self { connection: PipelinedConnection::start(stream, timeout, None) }
+        Self { connection: PipelinedConnection::start(stream, timeout) }
     }
 
     /// Whether the methods of this type can name a key. They cannot if it has more than 186 bytes and a

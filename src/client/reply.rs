@@ -35,8 +35,6 @@ pub(super) struct MetaReply {
     pub(super) is_pending: bool,
     /// The seconds until the item expires, if it does.
     pub(super) left_s: Option<u64>,
-    /// Whether the node will announce the item's next change.
-    pub(super) is_tracked: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -158,7 +156,6 @@ impl MetaReply {
                 Some((b'W', _)) => reply.won = true,
                 Some((b'Z', _)) => reply.is_pending = true,
                 Some((b't', left)) => reply.left_s = number(left),
-                Some((b'A', _)) => reply.is_tracked = true,
                 _ => {}
             }
         }

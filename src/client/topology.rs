@@ -78,24 +78,16 @@ async fn discover_through(
 
 impl Shards {
     /// Begins with the servers that were discovered through these seeds.
-    pub(super) async fn start(
+    pub(super) fn start(
         seeds: Vec<Arc<ServerNode>>,
         first: ServerList,
         options: &Arc<Options>,
-    ) -> Result<Arc<Self>, ClientError> {
-        if options.near.is_some() {
-            for server in &first.servers {
-                if let Err(ClientError::Refused(reply)) = server.watch_changes().await {
-                    let address = server.address.clone();
-                    return Err(ClientOptionError::NearCacheUnsupported { address, reply }.into());
-                }
-            }
-        }
+    ) -> Arc<Self> {
         let current = RwLock::new(Arc::new(first));
         let shards = Arc::new(Self { seeds, current, is_outdated: Arc::default() });
         let is_outdated = Arc::clone(&shards.is_outdated);
         tokio::spawn(keep_up_to_date(Arc::downgrade(&shards), is_outdated, Arc::clone(options)));
-        Ok(shards)
+        shards
     }
 
     /// A single server that answers for all keys, whatever happens to its cluster.

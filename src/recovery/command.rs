@@ -29,8 +29,8 @@ pub enum RecoveryCommand<W> {
     Fail(Vec<W>),
     /// Send a node whatever it lacks.
     Resync(NodeId),
-    /// Drop this node's mirrors, and tell its clients to empty their near caches.
-    InvalidateCaches,
+    /// Drop this node's mirrors.
+    InvalidateMirrors,
     /// Don't take the older items that this node lacks for evicted, because it may never have had them.
     MarkIncomplete,
     /// Wake the thread that purges.

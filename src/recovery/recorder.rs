@@ -362,7 +362,7 @@ impl<W> Recovery<W> {
         if !cleanups.is_empty() {
             trust.withhold_misses(now);
             has_dropped = self.purging.apply(&cleanups, known);
-            out.push(RecoveryCommand::InvalidateCaches);
+            out.push(RecoveryCommand::InvalidateMirrors);
             // An absent node may have gained slots.
             self.has_changed = true;
         }

@@ -27,7 +27,6 @@ mod repeated_lines;
 mod request_stats;
 mod slow_log;
 mod threads;
-mod tracked_reads;
 mod verbosity;
 mod wait_times;
 mod watch;

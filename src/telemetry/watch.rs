@@ -3,10 +3,8 @@
 
 use super::counters::Counter;
 use super::per_thread::PerThread;
-use crate::tracked_reads::TrackedReads;
 use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
-use ringcached_protocol::memcache::{ChangeNotice, KeyBucket};
 use ringcached_sync::{Locked, Published, WakeFlag};
 use std::fmt;
 use std::io::Write;
@@ -35,8 +33,6 @@ pub enum Topic {
     ConnectionEvents = 8,
     /// Deletes.
     Deletions = 16,
-    /// Changes of items that clients have copies of.
-    Changes = 32,
 }
 
 /// A set of topics.
@@ -44,9 +40,6 @@ pub enum Topic {
 pub struct Topics(u8);
 
 impl Topics {
-    /// What a client with copies of items watches.
-    const CHANGES: Self = Self(Topic::Changes as u8);
-
     /// Adds a topic by its name in memcached; none if the name is unknown. Some of memcached's
     /// topics are accepted but have no lines here.
     #[must_use]
@@ -57,7 +50,6 @@ impl Topics {
             b"evictions" => Topic::Evictions as u8,
             b"connevents" => Topic::ConnectionEvents as u8,
             b"deletions" => Topic::Deletions as u8,
-            b"changes" => Topic::Changes as u8,
             b"proxyreqs" | b"proxyevents" | b"proxyuser" | b"rawcmds" | b"sysevents" => 0,
             _ => return None,
         };
@@ -76,7 +68,6 @@ pub struct Watchers {
     all: Published<Vec<Arc<Watcher>>>,
     /// Held while a watcher joins or leaves, so that `wanted` agrees with `all`.
     changing: Mutex<()>,
-    tracked: TrackedReads,
 }
 
 /// A client that watches some topics.
@@ -126,14 +117,12 @@ impl Watchers {
         self.wanted.load(Ordering::Relaxed) != 0
     }
 
-    /// Adds a watcher; none if there are too many already. Clients that only watch for changes do
-    /// not count: their lines are short, and few.
+    /// Adds a watcher; none if there are too many already.
     #[must_use]
     pub fn join(&self, topics: Topics) -> Option<Arc<Watcher>> {
         let _changing = self.changing.locked();
         let mut watchers = self.all.load().to_vec();
-        let of_log = watchers.iter().filter(|watcher| watcher.topics != Topics::CHANGES);
-        if topics != Topics::CHANGES && of_log.count() >= WATCHERS_MAX {
+        if watchers.len() >= WATCHERS_MAX {
             return None;
         }
         let watcher = Arc::new(Watcher::new(topics));
@@ -166,33 +155,6 @@ impl Watchers {
         for watcher in self.all.load().iter().filter(|one| one.topics.0 & topic as u8 != 0) {
             let count = if watcher.push(&line) { &counts.sent } else { &counts.skipped };
             count.add(1);
-        }
-    }
-
-    /// Promises to announce the next change of an item that is about to be read. Returns false if
-    /// no client wants to know.
-    #[cold]
-    pub fn track_read(&self, key: &[u8]) -> bool {
-        let wants = self.wants(Topic::Changes);
-        if wants {
-            self.tracked.track(KeyBucket::of(key));
-        }
-        wants
-    }
-
-    /// Announces that an item has changed, if a client may have a copy.
-    #[cold]
-    pub fn announce_change(&self, key: &[u8], now: Timestamp) {
-        let bucket = KeyBucket::of(key);
-        if self.tracked.take(bucket) {
-            self.announce(ChangeNotice::Bucket(bucket), now);
-        }
-    }
-
-    /// Sends a notice to all clients that have copies.
-    pub fn announce(&self, notice: ChangeNotice, now: Timestamp) {
-        if self.wants(Topic::Changes) {
-            self.publish(Topic::Changes, now, format_args!("{notice}"));
         }
     }
 
@@ -336,12 +298,12 @@ mod tests {
     #[test]
     fn publishing_waits_for_no_lock() {
         let watch = Watchers::default();
-        let watcher = watch.join(Topics::CHANGES).unwrap();
+        let watcher = watch.join(Topics(Topic::Fetchers as u8)).unwrap();
         let (ended, has_ended) = mpsc::channel();
         thread::scope(|scope| {
             let _locked = (watch.changing.locked(), watcher.unread.locked());
             scope.spawn(|| {
-                watch.publish(Topic::Changes, NOW, format_args!("a"));
+                watch.publish(Topic::Fetchers, NOW, format_args!("a"));
                 ended.send(()).unwrap();
             });
             has_ended.recv_timeout(Duration::from_secs(10)).unwrap();

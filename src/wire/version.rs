@@ -18,7 +18,6 @@
 //! | the settings of a namespace | Leave a new setting out of the text while it has its default, so that the fingerprint stays. |
 //! | a report in JSON | Add fields with a default. Add no variant to an enum without `#[serde(other)]`: older nodes would refuse the whole report. |
 //! | `stats ring` | Add lines. Give the existing ones no new kind of value. |
-//! | the notices of `watch changes` | Send a new kind only to clients that ask for it. |
 //! | the warm file, or the epochs and the outbox in it | Read the new format in one minor release, and write it from the next one on. |
 //!
 //! `tests/versions.rs` checks the bytes, and `tests/system/upgrade` two releases in one cluster.

@@ -31,7 +31,7 @@ pub(crate) fn run() {
     }
 }
 
-/// Number of items. They fit into a near cache, because this benchmark counts instructions, not
+/// Number of items. They fit into the processor's cache, because this benchmark counts instructions, not
 /// cache misses.
 const ITEMS: usize = 1000;
 

@@ -131,8 +131,6 @@ fn groups_of(rights: &Rights, command: &Command<'_>) -> CommandGroups {
             AdminCommand::Stats(args) => groups_of_stats(*args),
             AdminCommand::Remote(RemoteCommand::Import) => WRITE,
             AdminCommand::Remote(_) => REMOTE,
-            // These lines name no keys.
-            AdminCommand::Watch(args) if (*args).eq([&b"changes"[..]]) => READ,
             AdminCommand::FlushAll { .. } => groups_of_flush(rights),
             // There is only room for so many floors, so an application cannot make up prefixes.
             AdminCommand::FlushPrefix(prefix)

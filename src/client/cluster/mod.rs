@@ -26,7 +26,7 @@ mod side;
 mod tasks;
 
 pub use dispatch::{BatchPace, DispatchCounts};
-pub use requests::{AnsweredValue, ReplyRoom, ReplyTerms, RequestAnswer, RequestSet};
+pub use requests::{AnsweredValue, ReplyRoom, RequestAnswer, RequestSet};
 pub(crate) use running::RunningCluster;
 
 use crate::node::{ByteStream, Options, ServerNode};

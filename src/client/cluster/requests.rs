@@ -1,6 +1,5 @@
 //! The requests that one caller sends together, and their answers.
 
-use crate::node::ServerNode;
 use bytes::Bytes;
 use ringcached_protocol::item::{
     Failure, Get, HashedKey, Key, Op, Request, Response, Timestamp, Wanted,
@@ -8,7 +7,6 @@ use ringcached_protocol::item::{
 use ringcached_protocol::mux::BODY_BYTES_MAX;
 use ringcached_ring::KeyHash;
 use std::ops::Range;
-use std::sync::Arc;
 
 /// Longer values have memory of their own, and are passed on without a copy.
 pub(super) const COPIED_VALUE_BYTES_MAX: usize = 16 << 10;
@@ -32,17 +30,8 @@ struct OwnedRequest {
     value: BatchValue,
     op: Op<'static>,
     wanted: Wanted,
-    terms: ReplyTerms,
+    room: ReplyRoom,
     answer: Option<KeptAnswer>,
-}
-
-/// What a caller expects of a reply, apart from what the request itself wants.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReplyTerms {
-    /// The memory for its value.
-    pub room: ReplyRoom,
-    /// Whether the node has to announce the item's next change.
-    pub wants_tracking: bool,
 }
 
 /// The memory for a value whose length is not known yet. A longer one is [postponed](RequestAnswer::Postponed).
@@ -95,7 +84,7 @@ pub(super) enum BatchValue {
 /// A [`RequestAnswer`] that borrows nothing.
 #[derive(Debug)]
 pub(super) enum KeptAnswer {
-    Done { response: Response, value: BatchValue, tracking: Option<(Arc<ServerNode>, bool)> },
+    Done { response: Response, value: BatchValue },
     Postponed(usize),
     Failed(Failure),
     Unanswered { was_sent: bool },
@@ -104,11 +93,8 @@ pub(super) enum KeptAnswer {
 }
 
 impl KeptAnswer {
-    pub(super) const MISS: Self = Self::Done {
-        response: Response::NOT_FOUND,
-        value: BatchValue::Short(0..0),
-        tracking: None,
-    };
+    pub(super) const MISS: Self =
+        Self::Done { response: Response::NOT_FOUND, value: BatchValue::Short(0..0) };
 }
 
 impl RequestSet {
@@ -122,11 +108,11 @@ impl RequestSet {
 
     /// Adds a request. Its value is copied, unless it is `shared`.
     #[inline]
-    pub fn push(&mut self, request: &Request<'_>, shared: Option<Bytes>, mut terms: ReplyTerms) {
+    pub fn push(&mut self, request: &Request<'_>, shared: Option<Bytes>, mut room: ReplyRoom) {
         // Once its item has expired, a postponed value could not be fetched any more.
         if matches!(request.op, Op::Get(Get { touch: Some(expiry), .. }) if expiry.has_passed(self.parsed_at))
         {
-            terms.room = ReplyRoom::Reserved(BODY_BYTES_MAX);
+            room = ReplyRoom::Reserved(BODY_BYTES_MAX);
         }
         let key = self.copy(request.key.bytes());
         let value = match shared {
@@ -139,7 +125,7 @@ impl RequestSet {
             value,
             op: request.op.with_value(b""),
             wanted: request.wanted,
-            terms,
+            room,
             answer: None,
         });
     }
@@ -200,7 +186,7 @@ impl RequestSet {
     pub fn answer(&self, number: usize) -> RequestAnswer<'_> {
         let request = &self.requests[number];
         match &request.answer {
-            Some(KeptAnswer::Done { response, value, .. }) => {
+            Some(KeptAnswer::Done { response, value }) => {
                 let value = response.has_value(request.wanted).then(|| match value {
                     BatchValue::Short(range) => AnsweredValue::Short(&self.bytes[range.clone()]),
                     BatchValue::Long(value) => AnsweredValue::Long(value),
@@ -216,16 +202,8 @@ impl RequestSet {
         }
     }
 
-    /// The node that a request has asked for notice of its item's next change, and whether it has agreed.
-    pub(super) fn tracking(&self, number: usize) -> Option<&(Arc<ServerNode>, bool)> {
-        match &self.requests[number].answer {
-            Some(KeptAnswer::Done { tracking, .. }) => tracking.as_ref(),
-            _ => None,
-        }
-    }
-
-    pub(super) fn terms(&self, number: usize) -> ReplyTerms {
-        self.requests[number].terms
+    pub(super) fn room(&self, number: usize) -> ReplyRoom {
+        self.requests[number].room
     }
 
     /// The value of a request, if it is not to be copied.

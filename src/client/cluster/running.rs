@@ -1,8 +1,6 @@
 //! Executes the meta commands of a [`Client`](crate::Client) in a cluster.
 
-use super::{
-    AnsweredValue, BatchPace, ClusterClient, ReplyRoom, ReplyTerms, RequestAnswer, RequestSet,
-};
+use super::{AnsweredValue, BatchPace, ClusterClient, ReplyRoom, RequestAnswer, RequestSet};
 use crate::ClientError;
 use crate::commands::Repeat;
 use crate::node::Options;
@@ -12,7 +10,7 @@ use crate::ring::ClusterRing;
 use bytes::Bytes;
 use ringcached_protocol::item::{Failure, Op, Outcome, Request, Response, Ttl};
 use ringcached_protocol::memcache::text::reply;
-use ringcached_protocol::memcache::{ItemRequest, Protocol, ReplyFormat};
+use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::BODY_BYTES_MAX;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -98,14 +96,7 @@ impl RunningCluster {
         let request = answered.request(number);
         let (why, may_have_run) = match answered.answer(number) {
             RequestAnswer::Done(response, value) => {
-                // A node only agrees once it has been asked to announce changes, so that comes first.
-                let is_tracked = answered
-                    .tracking(number)
-                    .is_some_and(|(node, has_agreed)| node.announces_changes() && *has_agreed);
-                return Ok(Some(MetaReply {
-                    is_tracked,
-                    ..meta_reply(&request, &response, value)
-                }));
+                return Ok(Some(meta_reply(&request, &response, value)));
             }
             RequestAnswer::Postponed(_) => return Ok(None),
             RequestAnswer::Failed(_) if request.reads() && !self.client.is_strict() => {
@@ -134,9 +125,8 @@ fn push(requests: &mut RequestSet, command: &[u8], room: ReplyRoom) -> Result<()
     if value.len() > BODY_BYTES_MAX {
         return Err(refusal(reply::failure(Failure::TooLarge)));
     }
-    let (request, format) = parsed.translate(value, requests.parsed_at());
-    let wants_tracking = matches!(format, ReplyFormat::Meta(meta) if meta.asks_for_tracking());
-    requests.push(&request, None, ReplyTerms { room, wants_tracking });
+    let (request, _) = parsed.translate(value, requests.parsed_at());
+    requests.push(&request, None, room);
     Ok(())
 }
 

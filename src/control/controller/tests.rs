@@ -12,7 +12,6 @@ use ringcached_cluster::{
 use ringcached_replication::testing::{NoReports, START_MS, info, parts_of, tick};
 use ringcached_replication::{ReplicationParts, Worker};
 use ringcached_ring::{Layout, Node, Ring};
-use ringcached_telemetry::Topics;
 use ringcached_wire::{
     Ack, Announce, Execute, Frames, Message, ReplicaBody, ReplicaItem, Replicate, Role,
 };
@@ -325,24 +324,22 @@ fn a_node_ends_if_its_version_does_not_fit_the_cluster() {
 }
 
 #[test]
-fn a_death_empties_near_caches_and_a_suspicion_does_not() {
+fn a_death_changes_the_view_and_a_suspicion_does_not() {
     let now = Timestamp::from_unix_ms(START_MS);
     let node = NodeId(2);
     let parts = parts_of(&[NodeId(1), node], &Arc::new(AtomicU64::new(START_MS)));
     let mut controller = serving_controller(&parts);
     controller.handle_event(&MemberEvent::NodeInfo(info(node)), now).unwrap();
-    let watcher = parts.telemetry.watch.join(Topics::default().with(b"changes").unwrap()).unwrap();
-    let mut is_announced = |event| {
+    let mut changes_view = |event| {
+        let before = parts.view.load();
         controller.handle_event(&event, now).unwrap();
-        let mut lines = Vec::new();
-        watcher.take(&mut lines);
-        !lines.is_empty()
+        !Arc::ptr_eq(&before, &parts.view.load())
     };
     let notice =
         |incarnation| LivenessNotice { node, generation: 1, incarnation, cause: Cause::NoAnswer };
-    assert!(!is_announced(MemberEvent::Suspect(notice(0))));
-    assert!(!is_announced(MemberEvent::Alive(notice(1))));
-    assert!(is_announced(MemberEvent::Down(notice(1))));
+    assert!(!changes_view(MemberEvent::Suspect(notice(0))));
+    assert!(!changes_view(MemberEvent::Alive(notice(1))));
+    assert!(changes_view(MemberEvent::Down(notice(1))));
 }
 
 fn parts() -> Arc<ReplicationParts> {

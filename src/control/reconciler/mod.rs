@@ -113,7 +113,6 @@ impl Reconciler {
                 &parts.authority,
                 &parts.mirrors,
                 &parts.receipts,
-                &parts.telemetry.watch,
                 &parts.clock,
                 &parts.cluster_clock,
             ),

@@ -75,7 +75,7 @@ impl Reconciler {
             }
             RecoveryCommand::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
             RecoveryCommand::Resync(node) => self.syncs.resync(node),
-            RecoveryCommand::InvalidateCaches => self.view.invalidate_caches(),
+            RecoveryCommand::InvalidateMirrors => self.view.invalidate_mirrors(),
             RecoveryCommand::MarkIncomplete => {
                 let version_time = self.store.versions().version_time(now);
                 self.repairs.set_incomplete_below(Version::start_of(version_time));

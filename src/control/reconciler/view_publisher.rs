@@ -6,10 +6,9 @@ use crate::knowledge::Knowledge;
 use ringcached_cluster::{
     Capability, ClusterView, Liveness, Member, NodeInfo, NodeState, PartitionClaim,
 };
-use ringcached_protocol::memcache::ChangeNotice;
 use ringcached_replication::{Authority, ClusterClock, Mirrors, Receipts, SharedView};
 use ringcached_ring::NodeId;
-use ringcached_telemetry::{Clock, Watchers};
+use ringcached_telemetry::Clock;
 use std::sync::Arc;
 
 /// Tells the workers how to route requests, and whether they may accept writes.
@@ -18,7 +17,6 @@ pub(crate) struct ViewPublisher {
     authority: Arc<Authority>,
     mirrors: Arc<Mirrors>,
     receipts: Arc<Receipts>,
-    watch: Arc<Watchers>,
     clock: Arc<Clock>,
     cluster_clock: ClusterClock,
     /// The claim that gossip was last given.
@@ -32,7 +30,6 @@ impl ViewPublisher {
         authority: &Arc<Authority>,
         mirrors: &Arc<Mirrors>,
         receipts: &Arc<Receipts>,
-        watch: &Arc<Watchers>,
         clock: &Arc<Clock>,
         cluster_clock: &ClusterClock,
     ) -> Self {
@@ -41,7 +38,6 @@ impl ViewPublisher {
             authority: Arc::clone(authority),
             mirrors: Arc::clone(mirrors),
             receipts: Arc::clone(receipts),
-            watch: Arc::clone(watch),
             clock: Arc::clone(clock),
             cluster_clock: cluster_clock.clone(),
             claim: PartitionClaim::NEWCOMER,
@@ -117,17 +113,15 @@ impl ViewPublisher {
         self.view.publish(with_unknown_peers(view, known));
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
         // has read.
-        self.invalidate_caches();
+        self.invalidate_mirrors();
     }
 
-    /// Drops this node's mirrors, and has its clients empty their near caches.
-    pub(crate) fn invalidate_caches(&self) {
+    pub(crate) fn invalidate_mirrors(&self) {
         self.mirrors.invalidate_all();
-        self.watch.announce(ChangeNotice::All, self.clock.now());
     }
 
-    /// A suspect keeps its slots, so the view stays. A new one would empty the near caches of all
-    /// clients, and raise the load just when a node is slow.
+    /// A suspect keeps its slots, so the view stays. A new one would drop all mirrors, and raise
+    /// the load just when a node is slow.
     pub(crate) fn publish_suspicions(&mut self, known: &Knowledge, out: &mut EffectQueue) {
         self.update_partition_claim(known, out);
     }

@@ -361,12 +361,6 @@ impl<'a> RequestBatch<'a> {
         shared: Option<&SharedValue>,
         out: &mut Output,
     ) -> Result<(), NotExecuted> {
-        let tracked = format.tracked(|| {
-            role == Role::Primary
-                && matches!(request.op, Op::Get(Get { touch: None, .. }))
-                && self.accounting.track_read(request.key.bytes())
-        });
-        let format = tracked.as_ref().unwrap_or(format);
         let from = out.bytes().len();
         let executed = self.executor.execute(role, request, placed, shared, |response, item| {
             format.render_with_value(request, response, out, |out| write_value(item, out));

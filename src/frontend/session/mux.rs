@@ -357,8 +357,7 @@ fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]
 }
 
 fn format_of(item: &MuxItem<'_>) -> MuxFormat {
-    let MuxItem { number, room_bytes, wants_tracking, .. } = *item;
-    MuxFormat { number, room_bytes, wants_tracking, is_tracked: false }
+    MuxFormat { number: item.number, room_bytes: item.room_bytes }
 }
 
 /// Primaries set their clocks by the time at which a write was sent, so no client may name a later one than

@@ -326,7 +326,6 @@ fn a_write_with_its_own_deadline_may_wait_for_a_node_that_has_just_resumed() {
         deadline_ms: resumed_ms + 400,
         clock_s: scene.parts.clock.now().unix_s(),
         room_bytes: 0,
-        wants_tracking: false,
         write: Some(MuxWrite { id: 1, attempt: MuxAttempt::First { sent_ms: resumed_ms } }),
         key: Key::new(key.as_bytes()).unwrap(),
         op: Op::Delete(Delete::default()),

@@ -184,42 +184,6 @@ fn watchers_receive_events() {
 }
 
 #[test]
-fn caching_clients_are_notified_of_changes() {
-    let mut client = Client::new();
-    client.ask("set k 0 0 1\r\n1\r\nset other 0 0 1\r\n1\r\n");
-    assert_eq!(
-        client.ask("mg k v A\r\n"),
-        "VA 1\r\n1\r\n",
-        "no watcher would be notified of a change"
-    );
-    let mut watcher = client.another();
-    assert_eq!(watcher.ask("watch changes\r\n"), "OK\r\n");
-    let changes = "set k 0 0 1\r\n2\r\nset other 0 0 1\r\n2\r\ntouch k 0\r\n";
-    client.ask(changes);
-    assert_eq!(
-        client.node.replication.telemetry.watch.count().sent,
-        0,
-        "no client tracks these keys"
-    );
-    // The first 18 bits of the XXH3 hash of `k`.
-    let bucket = xxhash_rust::xxh3::xxh3_64(b"k") >> 46;
-    for change in ["set k 0 0 1\r\n3\r\n", "incr k 1\r\n", "touch k 0\r\n", "delete k\r\n"] {
-        let read = client.ask("mg k A\r\nmg k s A\r\n");
-        assert_eq!(read, "HD A\r\nHD s1 A\r\n");
-        client.ask(&changes.replace("set k 0 0 1\r\n2\r\n", "").replace("touch k 0\r\n", ""));
-        client.ask(change);
-        client.ask(change);
-        let watch_output = watcher.watch_output();
-        let end = format!("type=changed bucket={bucket}\n");
-        assert!(
-            watch_output.ends_with(&end) && watch_output.lines().count() == 1,
-            "{change}: {watch_output}"
-        );
-    }
-    assert_eq!(client.ask("mg k v A\r\n"), "EN\r\n");
-}
-
-#[test]
 fn binary_keys_cannot_forge_the_lines_of_a_listing() {
     let mut client = Client::with(|settings| settings.detail_enabled = true);
     let mut watcher = client.another();

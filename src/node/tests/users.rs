@@ -38,12 +38,11 @@ fn log_in(client: &mut Client, name: &str) {
 #[test]
 fn each_group_allows_its_commands() {
     use CommandGroup::{Admin, Read, Stats, Write};
-    let commands: [(&str, &[CommandGroup]); 34] = [
+    let commands: [(&str, &[CommandGroup]); 33] = [
         ("get k", &[Read]),
         ("gets k", &[Read]),
         ("mg k v", &[Read]),
         ("me k", &[Read]),
-        ("watch changes", &[Read]),
         ("gat 0 k", &[Read, Write]),
         ("mg k v T0", &[Read, Write]),
         ("mg k v N0", &[Read, Write]),

@@ -7,8 +7,7 @@ use crate::statistics::node_report::{find_large_keys, sample_counters};
 use crate::wiring::NodeParts;
 use ringcached_calls::Peers;
 use ringcached_flash::{DiskFault, DiskTrouble, TICKS_PER_S};
-use ringcached_protocol::item::{Timestamp, UriEncoded, Version};
-use ringcached_protocol::memcache::{ChangeNotice, PrefixBucket};
+use ringcached_protocol::item::{Timestamp, UriEncoded};
 use ringcached_replication::Flushes;
 use ringcached_store::Store;
 use ringcached_telemetry::{Clock, Delays, Topic, Watchers};
@@ -45,7 +44,6 @@ impl CrawlerThread {
         let (stop, stop_signal) = mpsc::channel();
         let crawler = Crawler {
             forecaster: Forecaster::new(node),
-            announced: AnnouncedFlushes::default(),
             has_logged_eviction: false,
             disk_fault: None,
             rounds: 0,
@@ -66,7 +64,6 @@ impl CrawlerThread {
 
 struct Crawler {
     forecaster: Forecaster,
-    announced: AnnouncedFlushes,
     has_logged_eviction: bool,
     /// The fault of the flash file that was logged last, until it is over.
     disk_fault: Option<DiskFault>,
@@ -105,10 +102,6 @@ impl Crawler {
         self.flushes.run_due(now);
         remove_expired(&self.store, now);
         self.report_evictions(now);
-        self.announced.catch_up(&self.store, &self.watch, now);
-        if self.rounds.is_multiple_of(ROUNDS_PER_S) {
-            self.watch.announce(ChangeNotice::None, now);
-        }
         if !self.has_logged_eviction && self.store.stats().evicted > 0 {
             self.has_logged_eviction = true;
             info!("memory is full: the least used items will be evicted from now on");
@@ -135,30 +128,6 @@ impl Crawler {
             );
             self.watch.publish(Topic::Evictions, now, text);
         }
-    }
-}
-
-/// The flushes that clients with copies of items have been told of.
-#[derive(Default)]
-struct AnnouncedFlushes {
-    floor: Version,
-    prefix_flushes: u64,
-}
-
-impl AnnouncedFlushes {
-    fn catch_up(&mut self, store: &Store, watch: &Watchers, now: Timestamp) {
-        let latest = Self {
-            floor: store.flushes().flush_floor(now),
-            prefix_flushes: store.flushes().prefix_flushes(),
-        };
-        if latest.floor > self.floor {
-            watch.announce(ChangeNotice::All, now);
-        } else if latest.prefix_flushes > self.prefix_flushes {
-            store.flushes().prefix_floors_since(self.prefix_flushes, &mut |prefix, _| {
-                watch.announce(ChangeNotice::Prefix(PrefixBucket::of(prefix)), now);
-            });
-        }
-        *self = latest;
     }
 }
 

@@ -210,22 +210,6 @@ impl<'a> ReplyFormat<'a> {
         }
     }
 
-    /// The format for a read whose client is going to be told of the item's next change, if it asks for
-    /// that. `track` is only called then, and returns whether the node can.
-    #[inline]
-    pub fn tracked(&self, track: impl FnOnce() -> bool) -> Option<Self> {
-        match *self {
-            Self::Meta(mut format) if format.asks_for_tracking() => track().then(|| {
-                format.confirm_tracking();
-                Self::Meta(format)
-            }),
-            Self::Mux(format) if format.wants_tracking => {
-                track().then_some(Self::Mux(MuxFormat { is_tracked: true, ..format }))
-            }
-            _ => None,
-        }
-    }
-
     /// The name of the command, for logs. A binary command has that of its classic counterpart.
     #[must_use]
     pub fn command_name(&self, request: &Request<'_>) -> &'static str {

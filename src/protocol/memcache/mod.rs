@@ -5,7 +5,6 @@
 //! Writers append to a buffer. Executing the commands is not part of this module.
 
 pub mod binary;
-mod change;
 mod format;
 mod key;
 mod line;
@@ -18,7 +17,6 @@ pub mod text;
 mod tokens;
 mod translate;
 
-pub use change::{ChangeNotice, KeyBucket, PrefixBucket};
 pub use format::{ReplyFormat, ValueFormat};
 pub use key::KeyText;
 pub use line::{LINE_BYTES_MAX, Line, line_of};

@@ -113,7 +113,6 @@ mod tests {
             deadline_ms: 200,
             clock_s: 9,
             room_bytes: 100,
-            wants_tracking: false,
             write: Some(MuxWrite { id: 5, attempt: MuxAttempt::Retry { first_sent_ms: 6 } }),
             key: Key::new(b"k").unwrap(),
             op: Op::Get(Get::default()),
@@ -127,15 +126,12 @@ mod tests {
         get().write_head(0, &mut bytes);
         assert_eq!(
             bytes,
-            [
-                21, 0, 0, 0, 0, 0, 0, 7, 0, 200, 9, 100, 0, 1, 5, 1, 6, 1, b'k', 0, 0, 0, 0, 1, 1,
-                0, 0
-            ]
+            [20, 0, 0, 0, 0, 0, 0, 7, 0, 200, 9, 100, 1, 5, 1, 6, 1, b'k', 0, 0, 0, 0, 1, 1, 0, 0]
         );
         bytes.clear();
-        let result = MuxResult::Done { response: Response::NOT_FOUND, is_tracked: false };
+        let result = MuxResult::Done(Response::NOT_FOUND);
         MuxReply::Item { number: 7, result }.write_head(3, &mut bytes);
-        assert_eq!(bytes, [7, 0, 3, 0, 0, 0, 0, 7, 0, 1, 0, 0, 0]);
+        assert_eq!(bytes, [6, 0, 3, 0, 0, 0, 0, 7, 0, 1, 0, 0]);
     }
 
     #[test]

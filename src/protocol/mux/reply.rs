@@ -49,12 +49,7 @@ impl MuxReply<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum MuxResult<'a> {
     /// It was executed.
-    Done {
-        /// Its response.
-        response: Response,
-        /// Whether the node is going to announce the item's next change.
-        is_tracked: bool,
-    },
+    Done(Response),
     /// It has found a value that the client has no room for, and has to be sent again.
     Postponed {
         /// The length of that value.
@@ -86,10 +81,6 @@ pub struct MuxFormat {
     pub number: u32,
     /// The longest value that the client has room for.
     pub room_bytes: u32,
-    /// Whether the client asks to be told of the item's next change.
-    pub wants_tracking: bool,
-    /// Whether it is going to be.
-    pub is_tracked: bool,
 }
 
 impl MuxFormat {
@@ -107,7 +98,7 @@ impl MuxFormat {
             self.write(MuxResult::Postponed { value_len: value_len as u32 }, out);
             return false;
         }
-        let result = MuxResult::Done { response: *response, is_tracked: self.is_tracked };
+        let result = MuxResult::Done(*response);
         MuxReply::Item { number: self.number, result }.write_head(value_len, out);
         true
     }

@@ -44,8 +44,6 @@ pub struct MuxItem<'a> {
     pub clock_s: u32,
     /// A longer value is [postponed](super::MuxResult::Postponed).
     pub room_bytes: u32,
-    /// Whether the client keeps the item, and watches the node's changes.
-    pub wants_tracking: bool,
     /// Set unless the request only reads.
     pub write: Option<MuxWrite>,
     /// The item's key.

@@ -4,7 +4,7 @@ use crate::figures::{count_failure, count_response};
 use crate::thread::ProxyThread;
 use bytes::Bytes;
 use ringcached_client::internal::{
-    AnsweredValue, BatchPace, PendingBatch, ReplyRoom, ReplyTerms, RequestAnswer, RequestSet,
+    AnsweredValue, BatchPace, PendingBatch, ReplyRoom, RequestAnswer, RequestSet,
 };
 use ringcached_connections::{Output, Pressure, Reserved};
 use ringcached_protocol::item::{Failure, Request, Response, Timestamp};
@@ -175,7 +175,7 @@ impl ProxyBatch {
             writes,
         });
         let room = if pressure == Pressure::Replies { ReplyRoom::Least } else { ReplyRoom::Shared };
-        self.requests.push(request, shared, ReplyTerms { room, wants_tracking: false });
+        self.requests.push(request, shared, room);
     }
 
     /// Sends the requests, if there are any.
@@ -260,11 +260,7 @@ impl ProxyBatch {
             bytes += value_len;
             // The value may have grown since, and it would be postponed for as long as it does.
             let room = ReplyRoom::Reserved(2 * value_len);
-            requests.push(
-                &self.requests.request(number),
-                None,
-                ReplyTerms { room, wants_tracking: false },
-            );
+            requests.push(&self.requests.request(number), None, room);
             window.numbers.push(number);
         }
         async move {

@@ -290,14 +290,6 @@ impl<'a> Accounting<'a> {
         self.worker.watch.wants(topic) && self.connection.is_some()
     }
 
-    /// Promises to announce the next change of an item that a client wants to keep a copy of. Only
-    /// the node that the client has asked can: it watches that one.
-    #[cold]
-    #[must_use]
-    pub fn track_read(&self, key: &[u8]) -> bool {
-        self.connection.is_some() && self.worker.watch.track_read(key)
-    }
-
     #[cold]
     fn sample(&self, request: &Request<'_>, response: &Response) {
         if self.connection.is_some() {

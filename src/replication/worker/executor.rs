@@ -20,7 +20,7 @@ use ringcached_store::{
     CopySource, FlashLoad, FlashReadError, MergeOutcome, OnFlash, PinnedValue, Precedent, ReadMode,
     SharedValue, StoreFlash, StoredItem, WorkerStore, WritePace,
 };
-use ringcached_telemetry::{SampledOp, Topic};
+use ringcached_telemetry::SampledOp;
 use ringcached_wire::{QueuedChange, Receipt, Role, WriteAttempt, WriteId, WriteTag};
 use std::cell::Cell;
 
@@ -356,7 +356,6 @@ impl<'a> Executor<'a> {
         if router.view(|view| view.primary(placed)) == Some(router.me()) {
             self.invalidate_mirrors(key.hash);
         }
-        self.announce_change(key);
         Some(outcome)
     }
 
@@ -457,8 +456,8 @@ impl<'a> Executor<'a> {
         self.end_request()
     }
 
-    /// Applies an operation, copies a change to the other owners, and announces it to mirrors, clients
-    /// and remotes.
+    /// Applies an operation, copies a change to the other owners, and announces it to mirrors and
+    /// remotes.
     #[inline]
     fn apply<R>(
         &mut self,
@@ -535,9 +534,6 @@ impl<'a> Executor<'a> {
             } else {
                 self.invalidate_mirrors(key.hash);
             }
-        }
-        if has_changed {
-            self.announce_change(key);
         }
         result
     }
@@ -616,14 +612,6 @@ impl<'a> Executor<'a> {
             worker.now(),
         );
         worker.counters.mirror_invalidations.add(count);
-    }
-
-    /// Tells the clients that keep a copy of an item.
-    #[inline]
-    fn announce_change(&self, key: HashedKey<'_>) {
-        if self.worker.watch.wants(Topic::Changes) {
-            self.worker.watch.announce_change(key.bytes(), self.now());
-        }
     }
 
     /// An item's metadata and the length of its value. This does not count as a read.

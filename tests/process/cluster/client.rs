@@ -282,9 +282,6 @@ fn single_nodes_share_the_keys() {
         wait_until("all connections are shared", || {
             servers[0].count("stats", "curr_connections") < 5
         });
-        // Single nodes announce changes too.
-        let addresses = servers.each_ref().map(|server| server.address().to_string());
-        Client::builder().nodes(addresses).near_cache(1 << 20).connect().await?;
         Ok(())
     });
 }
@@ -350,7 +347,7 @@ fn a_semaphore_has_several_holders() {
         let ttl = Duration::from_secs(30);
         let connect = |number: usize| {
             let address = cluster[number].address().to_string();
-            Client::builder().nodes([address]).timeout(PATIENCE / 4).near_cache(1 << 20).connect()
+            Client::builder().nodes([address]).timeout(PATIENCE / 4).connect()
         };
         let one = connect(0).await?;
         let other = connect(1).await?;
@@ -360,18 +357,6 @@ fn a_semaphore_has_several_holders() {
         assert!(one.try_acquire("jobs", 2, ttl).await?.is_none());
         let token = second.token();
         let waiting = tokio::spawn(async move { one.acquire("jobs", 2, ttl).await });
-        // The nodes tell the client when to look again. Otherwise it would ask some ten times.
-        let reads = || cluster.iter().map(|node| node.count("stats", "cmd_get")).sum::<usize>();
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let before = reads();
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            // Both permits are read again when they are renewed.
-            if reads() <= before + 4 {
-                break;
-            }
-            assert!(Instant::now() < until, "it asks all the time");
-        }
         second.release().await?;
         let third = waiting.await.unwrap()?;
         assert!(third.key() == "jobs/2" && third.token() > token);

@@ -21,7 +21,6 @@ mod large_values;
 mod membership;
 mod metrics;
 mod namespaces;
-mod near_cache;
 mod old_values;
 mod operator_commands;
 mod rate_limits;

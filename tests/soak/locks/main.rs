@@ -9,9 +9,6 @@ use std::{env, process};
 
 const TTL: Duration = Duration::from_secs(3);
 
-/// Only a client with a near cache is told when a lock is released.
-const NEAR_CACHE_BYTES: u64 = 1 << 20;
-
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = env::args().skip(1).collect();
@@ -19,7 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: hold-lock ADDR:PORT FILE".into());
     };
     let mut file = File::options().create(true).append(true).open(path)?;
-    let client = Client::builder().nodes([address]).near_cache(NEAR_CACHE_BYTES).connect().await?;
+    let client = Client::connect([address]).await?;
     let lock = client.lock("soak", TTL).await?;
     // A single write, so that the lines of two holders cannot mix.
     file.write_all(format!("{}\n", lock.token()).as_bytes())?;

@@ -8,7 +8,7 @@ use super::peer::{
 };
 use super::peers::{NodePeers, RouteKind};
 use super::removals::{OwedRemoval, OwedRemovals};
-use super::requests::{KeptAnswer, ReplyRoom, ReplyTerms, RequestSet};
+use super::requests::{KeptAnswer, ReplyRoom, RequestSet};
 use super::side::ClusterSide;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -372,10 +372,10 @@ impl Dispatch {
         if progress.asked.iter().any(is_in_good_hands) {
             return;
         }
-        let terms = batch.requests.terms(number);
+        let room = batch.requests.room(number);
         let kind = if !request.reads() {
             RouteKind::Write
-        } else if terms.wants_tracking || request.wanted.footprint {
+        } else if request.wanted.footprint {
             RouteKind::PrimaryRead
         } else {
             RouteKind::Read
@@ -390,7 +390,7 @@ impl Dispatch {
         }
         let Some(peer) = peer else { return };
         let is_bulky = request.op.value().len() > MAIN_LINK_VALUE_BYTES_MAX
-            || matches!(terms.room, ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
+            || matches!(room, ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
         let kind =
             if is_bulky && progress.removal.is_none() { LinkKind::Bulk } else { LinkKind::Main };
         progress.asked.push(peer);
@@ -438,7 +438,7 @@ impl Dispatch {
             };
             let is_removal = progress.removal.is_some();
             progress.sends = progress.sends.saturating_add((!is_removal).into());
-            let ReplyTerms { room, wants_tracking } = batch.requests.terms(at.number);
+            let room = batch.requests.room(at.number);
             let shared_bytes = match room {
                 ReplyRoom::Shared if request.wanted.value != WantedValue::No => {
                     (self.room_bytes / ROOM_PARTS).min(ROOM_BYTES_MAX)
@@ -458,7 +458,6 @@ impl Dispatch {
                 clock_s: batch.requests.parsed_at().unix_s(),
                 room_bytes: (shared_bytes + reserved_bytes).clamp(ROOM_BYTES_MIN, u32::MAX as usize)
                     as u32,
-                wants_tracking,
                 write,
                 key: request.key.key,
                 op: request.op.with_value(b""),
@@ -554,7 +553,7 @@ impl Dispatch {
         let request = batch.requests.request(number);
         let reads = request.reads();
         let answer = match result {
-            MuxResult::Done { response, is_tracked } => {
+            MuxResult::Done(response) => {
                 let has_value = !sent.is_removal && response.has_value(request.wanted);
                 let value_len = response.item.map_or(0, |item| item.value_len);
                 if body.bytes().len() != if has_value { value_len } else { 0 } {
@@ -565,9 +564,7 @@ impl Dispatch {
                     FrameBody::Borrowed(value) => batch.requests.keep(value),
                     FrameBody::Owned(value) => batch.requests.share(value),
                 };
-                let was_asked = batch.requests.terms(number).wants_tracking;
-                let tracking = was_asked.then(|| (self.peers.get(peer).server.clone(), is_tracked));
-                KeptAnswer::Done { response, value, tracking }
+                KeptAnswer::Done { response, value }
             }
             MuxResult::Postponed { value_len } => KeptAnswer::Postponed(value_len as usize),
             MuxResult::RateLimited => KeptAnswer::RateLimited,
@@ -761,7 +758,7 @@ impl Dispatch {
         let page = keys.filter(|(key, _)| !replaced.contains(key)).take(REMOVALS_PER_BATCH);
         for (key, removal) in page {
             if let Ok(key) = Key::new(key) {
-                requests.push(&removal_of(HashedKey::new(0, key)), None, ReplyTerms::default());
+                requests.push(&removal_of(HashedKey::new(0, key)), None, ReplyRoom::Shared);
                 owed.push(removal);
             }
         }

@@ -149,7 +149,7 @@ impl Rig {
         let parsed = ItemRequest::parse(Protocol::Text, command.as_bytes(), 0).unwrap();
         let value = parsed.body().and_then(|body| parsed.value_in(body)).unwrap_or_default();
         let mut requests = RequestSet::default();
-        requests.push(&parsed.translate(value, self.now).0, None, ReplyTerms::default());
+        requests.push(&parsed.translate(value, self.now).0, None, ReplyRoom::Shared);
         let slot = self.dispatch.submit(requests, BatchPace::Usual, self.now);
         self.carry();
         slot
@@ -169,7 +169,7 @@ impl Rig {
 
     fn answer(&mut self, to: Arrival, outcome: Outcome) {
         let response = Response { outcome, ..Response::NOT_FOUND };
-        self.reply(to, MuxResult::Done { response, is_tracked: false });
+        self.reply(to, MuxResult::Done(response));
     }
 
     /// What has become of a request, or "waiting".

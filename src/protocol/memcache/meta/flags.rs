@@ -73,7 +73,7 @@ impl<'a> Flags<'a> {
             b'O' if token.len() > OPAQUE_BYTES_MAX => return Err(Refusal::OpaqueTooLong),
             // These flags have no value.
             b'b' | b'c' | b'f' | b'h' | b'k' | b'l' | b'q' | b's' | b't' | b'u' | b'v' | b'x'
-            | b'A' | b'G' | b'I' | b'L' | b'O' | b'P' | b'Y' => {}
+            | b'G' | b'I' | b'L' | b'O' | b'P' | b'Y' => {}
             b'T' => self.ttl = Some(valid(exptime(value))?),
             b'N' => self.vivify = Some(valid(exptime(value))?),
             b'R' => self.recache = Some(valid(exptime(value))?),

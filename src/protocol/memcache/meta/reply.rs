@@ -28,8 +28,6 @@ pub struct MetaFormat<'a> {
     is_quiet: bool,
     is_base64: bool,
     with_value: bool,
-    asks_for_tracking: bool,
-    is_tracked: bool,
 }
 
 impl<'a> MetaFormat<'a> {
@@ -43,8 +41,6 @@ impl<'a> MetaFormat<'a> {
             is_quiet: flags.quiet(),
             is_base64: flags.base64(),
             with_value: flags.has(b'v'),
-            asks_for_tracking: flags.has(b'A'),
-            is_tracked: false,
         }
     }
 
@@ -52,22 +48,10 @@ impl<'a> MetaFormat<'a> {
         Self { key, ..Self::default() }
     }
 
-    /// Whether the client wants to hear of the item's next change.
-    #[inline]
-    #[must_use]
-    pub fn asks_for_tracking(&self) -> bool {
-        self.asks_for_tracking
-    }
-
     /// Whether the usual reply is suppressed.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.is_quiet
-    }
-
-    /// Makes the reply promise that the node will announce the item's next change.
-    pub fn confirm_tracking(&mut self) {
-        self.is_tracked = true;
     }
 
     pub(in crate::memcache) fn borrowed(&self) -> [&'a [u8]; 2] {
@@ -205,8 +189,6 @@ pub(in crate::memcache) fn found(
     }
     if matches!(response.outcome, Outcome::Found { won: true, .. }) {
         word(out, b"W");
-    } else if format.is_tracked {
-        word(out, b"A");
     }
     out.extend_from_slice(CRLF);
 }
@@ -265,7 +247,7 @@ fn word(out: &mut Vec<u8>, word: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memcache::{ItemRequest, Protocol, ReplyFormat};
+    use crate::memcache::{ItemRequest, Protocol};
 
     const ITEM: ItemFacts = ItemFacts {
         flags: 7,
@@ -289,12 +271,7 @@ mod tests {
     fn reply(line: &str, response: &Response) -> String {
         let line = format!("{line}\r\n");
         let parsed = ItemRequest::parse(Protocol::Text, line.as_bytes(), 0).unwrap();
-        let (request, mut format) = parsed.translate(b"", Timestamp::from_unix_ms(100_000));
-        if let ReplyFormat::Meta(format) = &mut format
-            && format.asks_for_tracking()
-        {
-            format.confirm_tracking();
-        }
+        let (request, format) = parsed.translate(b"", Timestamp::from_unix_ms(100_000));
         let mut out = Vec::new();
         format.render(&request, response, &mut out);
         String::from_utf8(out).unwrap()
@@ -326,7 +303,6 @@ mod tests {
     #[test]
     fn notes_for_the_reader_come_last() {
         assert_eq!(reply("mg key s", &found(true, false)), "HD s5 X W\r\n");
-        assert_eq!(reply("mg key A s", &found(false, true)), "HD s5 Z X A\r\n");
     }
 
     #[test]
