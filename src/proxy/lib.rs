@@ -16,4 +16,6 @@ mod upgrade;
 pub use serving::{Proxy, ProxyConfig, ServingProxy};
 pub use session::ProxySession;
 pub use thread::ProxyThread;
-pub use upgrade::{Inheritance, NamedSockets, Predecessor, TAKE_OVER_BYTES, hand_over, take_over};
+pub use upgrade::{
+    Inheritance, NamedSockets, Predecessor, TAKE_OVER_BYTES, TakeOverRequest, hand_over, take_over,
+};

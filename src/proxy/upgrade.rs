@@ -7,7 +7,7 @@
 //! | new process | old process |
 //! |---|---|
 //! | asks to take over, with its version of this exchange | |
-//! | | finishes the requests under way, and sends its state and descriptors |
+//! | | checks the version, finishes the requests under way, and sends its state and descriptors |
 //! | confirms that it has them, and could listen where it has to | |
 //! | | tells it to go ahead, and exits |
 
@@ -69,22 +69,39 @@ pub struct Inheritance {
 #[derive(Debug)]
 pub struct Predecessor(UnixStream);
 
-/// Hands everything to the process at the other end of a stream, which has sent this `request`.
+/// A process that has asked to take over, in a version of the exchange that this one speaks.
+#[derive(Debug)]
+pub struct TakeOverRequest(UnixStream);
+
+impl TakeOverRequest {
+    /// Checks the first bytes that a process has sent. The proxy keeps serving meanwhile.
+    ///
+    /// # Errors
+    /// If that process cannot take over from this one.
+    pub fn check(request: [u8; TAKE_OVER_BYTES], stream: UnixStream) -> io::Result<Self> {
+        if &request == TAKE_OVER {
+            Ok(Self(stream))
+        } else {
+            Err(io::Error::other(
+                "the new process is of a release that cannot take over from this one, so restart the \
+                 proxy instead",
+            ))
+        }
+    }
+}
+
+/// Hands everything to the process that has asked for it.
 ///
 /// # Errors
 /// With the connections, which this process then has to go on serving.
 pub fn hand_over(
     serving: ServingProxy,
     sockets: &NamedSockets,
-    mut stream: UnixStream,
-    request: [u8; TAKE_OVER_BYTES],
+    TakeOverRequest(mut stream): TakeOverRequest,
 ) -> Result<(), (io::Error, Vec<SuspendedConnection>)> {
     let proxy = serving.proxy().clone();
     let connections = serving.suspend().map_err(|why| (why, Vec::new()))?;
     let mut exchange = || {
-        if &request != TAKE_OVER {
-            return Err(io::Error::other("it is of a release that cannot take over from this one"));
-        }
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(SUCCESSOR_PATIENCE))?;
         stream.set_write_timeout(Some(SUCCESSOR_PATIENCE))?;
@@ -132,7 +149,10 @@ pub fn take_over(proxy: &Proxy, mut stream: UnixStream) -> io::Result<(Inheritan
     stream.set_read_timeout(Some(PREDECESSOR_PATIENCE))?;
     stream.write_all(TAKE_OVER)?;
     let mut len = [0; 8];
-    stream.read_exact(&mut len)?;
+    stream.read_exact(&mut len).map_err(|why| match why.kind() {
+        io::ErrorKind::UnexpectedEof => io::Error::other("it has refused, and its log says why"),
+        _ => why,
+    })?;
     let mut state = Vec::new();
     (&mut stream)
         .take(u64::from_le_bytes(len).min(STATE_BYTES_MAX as u64))

@@ -11,7 +11,7 @@ use args::WantedSocket;
 use ringcached_client::{ClientError, ErrorReplyKind};
 use ringcached_node::Log;
 use ringcached_proxy::{
-    Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, TAKE_OVER_BYTES,
+    Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, TAKE_OVER_BYTES, TakeOverRequest,
 };
 use ringcached_terminal::{CliError, Exit, numbers, output};
 use serde_json::json;
@@ -119,9 +119,8 @@ async fn start_and_serve(
         numbers::counted(known, "node")
     ));
     while let Some(successor) = events.next_successor(&serving).await {
-        let Successor { stream, request, pid } = successor;
-        let Err((why, kept)) =
-            ringcached_proxy::hand_over(serving, sockets.named(), stream, request)
+        let Successor { request, pid } = successor;
+        let Err((why, kept)) = ringcached_proxy::hand_over(serving, sockets.named(), request)
         else {
             info!("handed all connections over to the new process");
             if let Some(pid) = pid {
@@ -203,8 +202,7 @@ fn cannot_take_over(why: &io::Error) -> CliError {
 
 /// A process that has asked to take over.
 struct Successor {
-    stream: UnixStream,
-    request: [u8; TAKE_OVER_BYTES],
+    request: TakeOverRequest,
     /// Known if this process has started it.
     pid: Option<u32>,
 }
@@ -316,5 +314,5 @@ async fn await_request(
     let mut request = [0; TAKE_OVER_BYTES];
     let read = timeout(SUCCESSOR_START_TIME, stream.read_exact(&mut request)).await?;
     read.map_err(|_| io::Error::other("the new process has ended before it could take over"))?;
-    Ok(Successor { stream: stream.into_std()?, request, pid })
+    Ok(Successor { request: TakeOverRequest::check(request, stream.into_std()?)?, pid })
 }

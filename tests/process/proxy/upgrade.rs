@@ -202,15 +202,25 @@ fn the_proxy_goes_on_if_its_successor_fails_in_the_handover() {
     proxy.wait_for_log("the new process has not taken over, so this one goes on");
     unfinished.finish();
 
-    // The first of these is of another release, and the second hangs.
-    for request in [b"take over\xff", b"take over\x01"] {
-        let unfinished = Unfinished::begin(&proxy);
-        let mut successor = UnixStream::connect(cluster.folder().join("upgrade")).unwrap();
-        let failures = || proxy.stderr().matches("has not taken over").count();
-        let before = failures();
-        successor.write_all(request).unwrap();
-        wait_until("the proxy gives up", || failures() > before);
-        unfinished.finish();
-    }
+    // This one hangs.
+    let unfinished = Unfinished::begin(&proxy);
+    let mut successor = UnixStream::connect(cluster.folder().join("upgrade")).unwrap();
+    successor.write_all(b"take over\x01").unwrap();
+    wait_until("the proxy gives up", || proxy.stderr().matches("has not taken over").count() == 2);
+    unfinished.finish();
     assert_eq!(proxy.count("pid"), proxy.pid() as usize);
+}
+
+/// A proxy closes its watches when it stops serving, so an open one shows that it never has.
+#[test]
+fn a_successor_of_an_incompatible_release_interrupts_nothing() {
+    let cluster = Cluster::builder().nodes(1).start();
+    let proxy = with_upgrade_socket(&cluster).start();
+    let mut watcher = proxy.connect();
+    watcher.ask("watch mutations\r\n", "OK\r\n");
+    let mut successor = UnixStream::connect(cluster.folder().join("upgrade")).unwrap();
+    successor.write_all(b"take over\xff").unwrap();
+    proxy.wait_for_log("a release that cannot take over from this one");
+    proxy.connect().ask(&set("watched", "v"), STORED);
+    assert!(watcher.line().contains("key=watched"));
 }
