@@ -152,7 +152,11 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
                 node_failed(&options::locate(&parser, &command_line.arguments, error))
             })
         }
-        Err(error) => output::usage(&suggest_copies(error)),
+        Err(error) => {
+            let exit = output::usage(&suggest_copies(error));
+            proxy::turn_applications_away();
+            exit
+        }
     }
 }
 

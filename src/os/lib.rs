@@ -3,6 +3,7 @@
 //! The fallbacks also compile on Linux, where `PORTABLE_FALLBACKS=1` makes a debug build use them.
 //! `docs/macos.md` says what they mean for users.
 
+mod activation;
 mod clock;
 mod descriptors;
 mod files;
@@ -13,6 +14,7 @@ mod process;
 mod sockets;
 mod usage;
 
+pub use activation::{activated_sockets, socket_path, waiting_connections};
 pub use clock::since_boot;
 pub use descriptors::{receive_descriptors, send_descriptors};
 pub use files::{allocate_file, bypass_page_cache};

@@ -181,7 +181,7 @@ impl RecentFigures {
 pub(crate) async fn keep_telling_nodes(proxy: &Proxy) {
     loop {
         let figures = proxy.0.recent.locked().advance(proxy);
-        let name = &proxy.0.config.name;
+        let name = proxy.0.name.get().map_or("", String::as_str);
         proxy.0.client.tell_nodes(MuxRequest::Proxy { name, version: RELEASE, figures });
         sleep(Duration::from_secs(1)).await;
     }

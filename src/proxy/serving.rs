@@ -12,7 +12,7 @@ use ringcached_connections::{
 use ringcached_sync::Locked;
 use ringcached_telemetry::{Clock, Counters, Log, RecentRequesters, Sums};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Notify, watch};
 use tracing::{error, warn};
@@ -32,8 +32,6 @@ const REPLY_TIME: Duration = Duration::from_millis(100);
 /// The options of a proxy.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
-    /// How `status` names it.
-    pub name: String,
     /// The nodes, and how to log in there.
     pub nodes: ClientBuilder,
     /// The longest time for a request.
@@ -55,6 +53,7 @@ pub struct Proxy(pub(crate) Arc<SharedProxy>);
 #[derive(Debug)]
 pub(crate) struct SharedProxy {
     pub(crate) config: ProxyConfig,
+    pub(crate) name: OnceLock<String>,
     pub(crate) client: ClusterClient,
     pub(crate) clock: Clock,
     pub(crate) counters: Box<[Counters]>,
@@ -85,6 +84,7 @@ impl Proxy {
     pub fn new(config: ProxyConfig) -> Self {
         Self(Arc::new(SharedProxy {
             client: ClusterClient::for_proxy(config.nodes.clone().timeout(config.deadline)),
+            name: OnceLock::new(),
             clock: Clock::system(),
             counters: (0..config.threads).map(|_| Counters::default()).collect(),
             denials: RecentRequesters::default(),
@@ -95,6 +95,11 @@ impl Proxy {
             registry: Mutex::default(),
             config,
         }))
+    }
+
+    /// Sets how `status` names the proxy. Only the first call has an effect.
+    pub fn set_name(&self, name: String) {
+        _ = self.0.name.set(name);
     }
 
     /// Finds the nodes and tries the login, so that a mistake shows before any application depends on the

@@ -60,6 +60,21 @@ upgrade_proxy() {
     [[ /proc/$(main_pid ringcached-proxy)/exe -ef /usr/bin/ringcached ]] || fail "the proxy runs the old program"
 }
 
+# A connection that the crashed process has not accepted has to be served by the next one.
+crash_proxy() {
+    local old connection reply
+    old=$(main_pid ringcached-proxy)
+    kill -STOP "$old"
+    eventually grep -q stopped "/proc/$old/status"
+    exec {connection}<>"/dev/tcp/${LOCAL/://}"
+    kill -KILL "$old"
+    printf 'mn\r\n' >&"$connection"
+    read -r -t 10 reply <&"$connection"
+    [[ $reply == MN* ]] || fail "the waiting connection has not been served"
+    exec {connection}>&-
+    eventually has_replaced "$old" ringcached-proxy
+}
+
 # All three nodes read the same file.
 rotate_secret() {
     local step n
@@ -124,7 +139,11 @@ scenario "a reload and a new package upgrade the proxy without closing a connect
 under_load "$LOCAL" upgrade_proxy sudo systemctl reload ringcached-proxy
 under_load "$LOCAL" upgrade_proxy sudo apt install --reinstall ./ringcached_0.1.0_*.deb
 keys fill "$LOCAL"
-systemctl stop ringcached-proxy
+
+scenario "a crash of the proxy refuses no connection, however often it happens"
+for _ in {1..10}; do crash_proxy; done
+keys check "$LOCAL"
+systemctl stop ringcached-proxy.socket ringcached-proxy
 
 scenario "HAProxy hides a restart"
 cp ringcached-0.1.0-*-linux/haproxy.cfg .

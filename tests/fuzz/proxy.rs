@@ -134,7 +134,6 @@ impl Case {
         LocalSet::new().block_on(&runtime, async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let proxy = Proxy::new(ProxyConfig {
-                name: "proxy".to_owned(),
                 nodes: ClientBuilder::default().nodes([listener.local_addr().unwrap().to_string()]),
                 deadline: DEADLINE,
                 threads: 1,

@@ -3,14 +3,16 @@
 use crate::support::connection::Connection;
 use crate::support::folder::Folder;
 use crate::support::node::{Node, peak_kb};
-use crate::support::program::{program, send_signal};
+use crate::support::program::{program, program_path, send_signal};
 use crate::support::wait::{holds_in_time, wait_until};
 use serde_json::Value;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 
 const READY_FILE: &str = "ready";
 const LOG_FILE: &str = "log";
@@ -26,7 +28,11 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// A proxy for this server, at a free port. Its deadline is long enough for a busy machine.
     pub(crate) fn builder(server: impl Display) -> ProxyBuilder {
-        ProxyBuilder { line: format!("proxy --server {server} --deadline 5s"), has_port: true }
+        ProxyBuilder {
+            line: format!("proxy --server {server} --deadline 5s"),
+            has_port: true,
+            activated: Vec::new(),
+        }
     }
 
     /// Starts a proxy that is told of the first node, and waits until it uses them all.
@@ -144,6 +150,7 @@ impl Drop for Proxy {
 pub(crate) struct ProxyBuilder {
     line: String,
     has_port: bool,
+    activated: Vec<Arc<OwnedFd>>,
 }
 
 impl ProxyBuilder {
@@ -179,14 +186,41 @@ impl ProxyBuilder {
         Self { has_port: false, ..self.flags(&format!("-s {}", path.display())) }
     }
 
+    /// Passes a socket to the proxy as systemd does, and keeps it open. There can be two.
+    pub(crate) fn activated(mut self, socket: &impl AsFd) -> Self {
+        self.activated.push(socket.as_fd().try_clone_to_owned().unwrap().into());
+        self.without_address()
+    }
+
+    /// Leaves it to the proxy where it listens.
+    pub(crate) fn without_address(self) -> Self {
+        Self { has_port: false, ..self }
+    }
+
+    /// Only the standard streams can be passed without unsafe code, so a shell moves the sockets from there.
+    fn command(&self) -> Command {
+        let Some((first, last)) = self.activated.first().zip(self.activated.last()) else {
+            let mut command = program(&self.line);
+            command.stdout(Stdio::null());
+            return command;
+        };
+        let count = self.activated.len();
+        let script =
+            format!("LISTEN_PID=$$ LISTEN_FDS={count} exec \"$@\" 3<&0 4>&1 </dev/null >/dev/null");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, "sh"]).arg(program_path()).args(self.line.split_whitespace());
+        shell.stdin(first.try_clone().unwrap()).stdout(last.try_clone().unwrap());
+        shell
+    }
+
     fn try_start(&self) -> Proxy {
         let folder = Folder::new();
-        let mut command = program(&self.line);
+        let mut command = self.command();
         if self.has_port && !self.line.contains(" -p ") {
             command.args(["-p", "0"]);
         }
         command.arg("--ready-file").arg(folder.join(READY_FILE)).current_dir(folder.path());
-        command.stdout(Stdio::null()).stderr(File::create(folder.join(LOG_FILE)).unwrap());
+        command.stderr(File::create(folder.join(LOG_FILE)).unwrap());
         let mut proxy = Proxy { child: command.spawn().unwrap(), ready: Value::Null, folder };
         holds_in_time(|| proxy.read_ready_file().is_some() || proxy.has_exited());
         proxy.ready = proxy.read_ready_file().unwrap_or_default();

@@ -52,6 +52,7 @@ fn a_release_has_all_its_parts() {
         "ringcached.service",
         "ringcached.toml",
         "ringcached-proxy.service",
+        "ringcached-proxy.socket",
         "ringcached-proxy.default",
         "compose.yaml",
         "LICENSE-MIT",
@@ -141,11 +142,13 @@ fn the_debian_package_can_be_configured_and_run() {
     assert_eq!(fs::read_to_string(&options).unwrap(), text);
     assert_eq!(fs::read_to_string(&proxy_options).unwrap(), "OPTIONS=edited");
 
+    let unit = |name| fs::read_to_string(root.join("usr/lib/systemd/system").join(name)).unwrap();
+    // It is verified along with the service that requires it.
+    folder.write("ringcached-proxy.socket", unit("ringcached-proxy.socket"));
     for name in ["ringcached.service", "ringcached-proxy.service"] {
-        let unit = fs::read_to_string(root.join("usr/lib/systemd/system").join(name)).unwrap();
         let program = root.join("usr/bin/ringcached");
-        let file =
-            folder.write(name, unit.replace("/usr/bin/ringcached", program.to_str().unwrap()));
+        let file = folder
+            .write(name, unit(name).replace("/usr/bin/ringcached", program.to_str().unwrap()));
         let file = file.to_str().unwrap();
         assert_eq!(output("systemd-analyze", &["verify", "--man=no", file]), "");
         let security = ["security", "--offline=true", "--threshold=20", file];

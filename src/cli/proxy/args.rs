@@ -23,7 +23,8 @@ Examples:
   ringcached proxy --server cache-1:11211                serve this machine at 127.0.0.1:11211
   ringcached proxy --server cache.internal -s /run/cache.sock
 
-Send it SIGHUP to upgrade: it starts its program again, and hands over all connections.";
+Send it SIGHUP to upgrade: it starts its program again, and hands over all connections.
+If a service manager passes it sockets (LISTEN_FDS), it listens on those, and takes no -p, -l or -s.";
 
 /// The options of `ringcached proxy`.
 #[derive(Debug, Args)]
@@ -108,35 +109,57 @@ pub(crate) struct ProxyArgs {
 pub(super) enum WantedSocket {
     Tcp(SocketAddr),
     Unix(PathBuf, u32),
+    /// The one with this number among those of the service manager.
+    Activated(usize),
     Admin(SocketAddr),
     Upgrade(PathBuf),
 }
 
 impl ProxyArgs {
-    /// The sockets to listen on, those for applications first.
-    pub(super) fn sockets(&self) -> Result<Vec<WantedSocket>, CliError> {
+    /// The sockets to listen on, those for applications first. So many have come from a service manager.
+    pub(super) fn sockets(&self, activated: usize) -> Result<Vec<WantedSocket>, CliError> {
+        let mut sockets = match activated {
+            0 => self.own_sockets()?,
+            // Ignoring them would be unsafe, because -s promises that there is no TCP port.
+            _ if self.names_address() => {
+                return Err(CliError::usage(
+                    "the service manager chooses where this proxy listens, so remove -p, -l and -s. With \
+                     systemd, set ListenStream= with `systemctl edit ringcached-proxy.socket` instead",
+                ));
+            }
+            _ => (0..activated).map(WantedSocket::Activated).collect(),
+        };
+        sockets.extend(self.admin_listen.map(WantedSocket::Admin));
+        sockets.extend(self.upgrade_socket.clone().map(WantedSocket::Upgrade));
+        Ok(sockets)
+    }
+
+    /// Whether the options say where applications connect.
+    pub(super) fn names_address(&self) -> bool {
+        self.port.is_some() || !self.listen.is_empty() || self.unix_socket.is_some()
+    }
+
+    /// Refuses an address that would let other machines use the proxy's login by accident.
+    pub(super) fn check_exposure(&self, address: IpAddr, origin: &str) -> Result<(), CliError> {
+        if address.to_canonical().is_loopback() || self.auth_file.is_some() || self.allow_anyone {
+            return Ok(());
+        }
+        Err(CliError::usage(format!(
+            "{origin} {address}: everyone who can reach that address could use the cache with the proxy's \
+             rights. Require logins with --auth-file, or pass --allow-anyone"
+        )))
+    }
+
+    fn own_sockets(&self) -> Result<Vec<WantedSocket>, CliError> {
         let has_tcp = self.unix_socket.is_none() || self.port.is_some() || !self.listen.is_empty();
         let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST)];
         let addresses =
             if self.listen.is_empty() && has_tcp { &loopback[..] } else { &self.listen };
-        if let Some(open) = addresses.iter().find(|address| !address.to_canonical().is_loopback())
-            && self.auth_file.is_none()
-            && !self.allow_anyone
-        {
-            return Err(CliError::usage(format!(
-                "-l {open}: everyone who can reach that address could use the cache with the proxy's \
-                 rights. Require logins with --auth-file, or pass --allow-anyone"
-            )));
-        }
+        addresses.iter().try_for_each(|&address| self.check_exposure(address, "-l"))?;
         let port = self.port.unwrap_or(DEFAULT_PORT);
         let tcp = addresses.iter().map(|&address| WantedSocket::Tcp((address, port).into()));
         let unix = self.unix_socket.clone().map(|path| WantedSocket::Unix(path, self.unix_mask));
-        let admin = self.admin_listen.map(WantedSocket::Admin);
-        Ok(tcp
-            .chain(unix)
-            .chain(admin)
-            .chain(self.upgrade_socket.clone().map(WantedSocket::Upgrade))
-            .collect())
+        Ok(tcp.chain(unix).collect())
     }
 
     pub(super) fn users(&self) -> Result<Option<Users>, CliError> {

@@ -1,15 +1,17 @@
 //! `ringcached proxy`: starts a proxy, or takes over from one, and serves until it is stopped or upgraded.
 
+mod activation;
 mod args;
 mod sockets;
 
+pub(crate) use activation::turn_applications_away;
 pub(crate) use args::{EXAMPLES, ProxyArgs};
 
 use crate::operator::NodeAccess;
 use crate::serve::{AnnounceFileDraft, allow_connections, notify};
-use args::WantedSocket;
 use ringcached_client::{ClientError, ErrorReplyKind};
 use ringcached_node::Log;
+use ringcached_os::activated_sockets;
 use ringcached_proxy::{
     Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, TAKE_OVER_BYTES, TakeOverRequest,
 };
@@ -42,7 +44,24 @@ const NAME_CHARS_MAX: usize = 100;
 
 /// Runs a proxy until it is stopped, or has been taken over.
 pub(crate) fn run(args: &ProxyArgs) -> Result<Exit, CliError> {
-    let wanted = args.sockets()?;
+    let mut has_served = false;
+    let ended = run_process(args, &mut has_served);
+    // A proxy that this one has failed to take over from may be serving the same sockets.
+    let has_predecessor =
+        || args.upgrade_socket.as_deref().is_some_and(|path| UnixStream::connect(path).is_ok());
+    let is_activated = || activated_sockets().is_ok_and(|sockets| !sockets.is_empty());
+    if !has_served && is_activated() && !has_predecessor() {
+        turn_applications_away();
+    }
+    ended
+}
+
+fn run_process(args: &ProxyArgs, has_served: &mut bool) -> Result<Exit, CliError> {
+    let activated = activated_sockets().map_err(|why| {
+        CliError::usage(format!("cannot use the sockets of the service manager: {why}"))
+    })?;
+    // Mistakes should show before the proxy waits for nodes, or interrupts a predecessor.
+    args.sockets(activated.len())?;
     let mut nodes = args.access.builder(NodeAccess::default())?.nodes(&args.server);
     if let Some(zone) = &args.zone {
         nodes = nodes.zone(zone);
@@ -52,7 +71,6 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<Exit, CliError> {
     allow_connections(&mut connections_max).unwrap_or_else(output::note);
     let log = Arc::new(Log::start(args.log_format, args.verbose));
     let proxy = Proxy::new(ProxyConfig {
-        name: name_of(&wanted),
         nodes,
         deadline: args.deadline,
         threads: args.threads.into(),
@@ -61,49 +79,53 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<Exit, CliError> {
         log: Some(Arc::clone(&log)),
     });
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
-    let ended = runtime.block_on(start_and_serve(args, wanted, &proxy));
+    let ended = runtime.block_on(start_and_serve(args, activated, &proxy, has_served));
     // A name may still be being resolved.
     runtime.shutdown_background();
     log.finish();
     ended
 }
 
-fn name_of(wanted: &[WantedSocket]) -> String {
+fn name_of(sockets: &ProxySockets) -> String {
     let host = ringcached_os::host_name().unwrap_or_default();
-    let place = match &wanted[0] {
-        // The system has yet to pick the port.
-        WantedSocket::Tcp(address) if address.port() == 0 => String::new(),
-        WantedSocket::Tcp(address) => format!(":{}", address.port()),
-        other => format!(":{other}"),
-    };
-    format!("{host}{place}").chars().take(NAME_CHARS_MAX).collect()
+    format!("{host}:{}", sockets.place()).chars().take(NAME_CHARS_MAX).collect()
 }
 
 async fn start_and_serve(
     args: &ProxyArgs,
-    wanted: Vec<WantedSocket>,
+    activated: Vec<OwnedFd>,
     proxy: &Proxy,
+    has_served: &mut bool,
 ) -> Result<Exit, CliError> {
     let mut events = ProxyEvents::new().map_err(CliError::failed)?;
     let ready_file = args.ready_file.as_deref().map(AnnounceFileDraft::open).transpose()?;
     let servers = args.server.join(", ");
-    let trouble = proxy.find_nodes().await.err();
+    let trouble = tokio::select! {
+        biased;
+        // Its requests wait for the links, but no longer than their deadline.
+        () = activation::application_waits(&activated) => None,
+        found = proxy.find_nodes() => found.err(),
+    };
     if let Some(mistake) = trouble.as_ref().and_then(|why| mistake_in(&servers, why)) {
         return Err(CliError::failed(mistake));
     }
     let (Inheritance { sockets, mut connections }, predecessor) = inherit(args, proxy)?;
-    let sockets = ProxySockets::open(wanted, sockets)?;
+    let sockets = ProxySockets::open(args, activated, sockets)?;
+    proxy.set_name(name_of(&sockets));
     if let Some(predecessor) = predecessor {
         predecessor.retire().map_err(|why| cannot_take_over(&why))?;
         info!(
             "took over {} from the previous process",
             numbers::counted(connections.len(), "connection")
         );
-    } else if let Some(why) = trouble {
-        warn!(
-            "no node answers at {servers}: {why}. Check that --server names a node's port for clients, \
-             and that --tls matches it. Until a node answers, reads miss and writes fail"
-        );
+    } else {
+        if let Some(why) = trouble {
+            warn!(
+                "no node answers at {servers}: {why}. Check that --server names a node's port for clients, \
+                 and that --tls matches it. Until a node answers, reads miss and writes fail"
+            );
+        }
+        connections = sockets.accept_waiting(args.connections as usize);
     }
     let (_, known) = proxy.nodes_in_use();
     let serve = |connections| proxy.serve(sockets.for_applications(connections)?);
@@ -112,6 +134,7 @@ async fn start_and_serve(
     let addresses = sockets.addresses();
     let ready = json!({ "pid": process::id(), "client": addresses.first(), "admin": sockets.admin_address() });
     let ready_file = ready_file.map(|file| file.publish(&format!("{ready}\n"))).transpose()?;
+    *has_served = true;
     notify("READY=1\nSTATUS=serving");
     output::note(format!(
         "ringcached proxy is listening on {}, and knows {}",

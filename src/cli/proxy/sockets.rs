@@ -1,12 +1,13 @@
 //! The listening sockets of a proxy. They outlast its threads, and the process too if it is upgraded.
 
-use super::args::WantedSocket;
+use super::args::{ProxyArgs, WantedSocket};
 use ringcached_connections::{Listener, SuspendedConnection};
+use ringcached_os::{socket_path, waiting_connections};
 use ringcached_proxy::NamedSockets;
 use ringcached_terminal::CliError;
 use std::fmt;
 use std::net::{SocketAddr, TcpListener};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::{fs, io};
 
@@ -23,18 +24,33 @@ pub(super) struct ProxySockets {
 }
 
 impl ProxySockets {
-    /// Listens on all that is `wanted`. Those that were `inherited` stay as they are.
+    /// Listens on all that the options ask for. The sockets that were `activated` by a service manager or
+    /// `inherited` from a predecessor stay as they are.
     pub(super) fn open(
-        wanted: Vec<WantedSocket>,
+        args: &ProxyArgs,
+        activated: Vec<OwnedFd>,
         mut inherited: NamedSockets,
     ) -> Result<Self, CliError> {
+        let name_of = |number| WantedSocket::Activated(number).to_string();
+        // A successor gets the service manager's sockets from its predecessor, unless it has chosen others.
+        let activated_count = if activated.is_empty() && !args.names_address() {
+            (0..inherited.len()).filter(|&number| inherited.contains_key(&name_of(number))).count()
+        } else {
+            activated.len()
+        };
+        inherited.extend((0..).map(name_of).zip(activated));
+        let wanted = args.sockets(activated_count)?;
         let mut open = NamedSockets::new();
         for socket in &wanted {
             let name = socket.to_string();
             let descriptor = inherited.remove(&name).map_or_else(|| socket.listen(), Ok);
             open.insert(name, descriptor.map_err(|why| socket.refusal(&why))?);
         }
-        Ok(Self { wanted, open })
+        let sockets = Self { wanted, open };
+        for address in sockets.activated().filter_map(bound_address) {
+            args.check_exposure(address.ip(), "the service manager listens on")?;
+        }
+        Ok(sockets)
     }
 
     pub(super) fn named(&self) -> &NamedSockets {
@@ -45,19 +61,42 @@ impl ProxySockets {
         self.wanted.iter().map(|socket| (socket, &self.open[&socket.to_string()]))
     }
 
+    fn activated(&self) -> impl Iterator<Item = &OwnedFd> {
+        let activated =
+            self.all().filter(|(socket, _)| matches!(socket, WantedSocket::Activated(_)));
+        activated.map(|(_, descriptor)| descriptor)
+    }
+
+    fn of_applications(&self) -> impl Iterator<Item = &OwnedFd> {
+        let own = self.all().filter(|(socket, _)| {
+            !matches!(socket, WantedSocket::Admin(_) | WantedSocket::Upgrade(_))
+        });
+        own.map(|(_, descriptor)| descriptor)
+    }
+
+    /// Accepts the connections that have waited at the service manager's sockets while no proxy was running.
+    /// Their empty sessions make the proxy check that their clients are still there.
+    pub(super) fn accept_waiting(&self, count_max: usize) -> Vec<SuspendedConnection> {
+        let waiting = self.activated().flat_map(|listener| waiting_connections(listener.as_fd()));
+        let connection = |socket| SuspendedConnection {
+            socket,
+            input: Vec::new(),
+            unsent: Vec::new(),
+            session: Vec::new(),
+        };
+        waiting.take(count_max).map(connection).collect()
+    }
+
     /// The listeners for applications. The first one brings these connections along.
     pub(super) fn for_applications(
         &self,
         mut connections: Vec<SuspendedConnection>,
     ) -> io::Result<Vec<Listener>> {
-        let own = self
-            .all()
-            .filter(|(socket, _)| matches!(socket, WantedSocket::Tcp(_) | WantedSocket::Unix(..)));
-        let listener = |(_, descriptor): (_, &OwnedFd)| {
+        let listener = |descriptor: &OwnedFd| {
             Ok(Listener::from_descriptor(descriptor.try_clone()?)?
                 .resuming(std::mem::take(&mut connections)))
         };
-        own.map(listener).collect()
+        self.of_applications().map(listener).collect()
     }
 
     pub(super) fn admin(&self) -> io::Result<Option<TcpListener>> {
@@ -72,12 +111,19 @@ impl ProxySockets {
 
     /// Where applications connect, with the ports that the system has chosen.
     pub(super) fn addresses(&self) -> Vec<String> {
-        let address = |(socket, descriptor): (&WantedSocket, &OwnedFd)| match socket {
-            WantedSocket::Tcp(_) => bound_address(descriptor).map(|address| address.to_string()),
-            WantedSocket::Unix(path, _) => Some(path.display().to_string()),
-            WantedSocket::Admin(_) | WantedSocket::Upgrade(_) => None,
+        let address = |descriptor| {
+            bound_address(descriptor).map_or_else(|| path_of(descriptor), |tcp| tcp.to_string())
         };
-        self.all().filter_map(address).collect()
+        self.of_applications().map(address).collect()
+    }
+
+    /// The port or the path of the first socket for applications.
+    pub(super) fn place(&self) -> String {
+        let place = |descriptor| {
+            bound_address(descriptor)
+                .map_or_else(|| path_of(descriptor), |tcp| tcp.port().to_string())
+        };
+        self.of_applications().next().map(place).unwrap_or_default()
     }
 
     pub(super) fn admin_address(&self) -> Option<SocketAddr> {
@@ -99,12 +145,18 @@ fn bound_address(descriptor: &OwnedFd) -> Option<SocketAddr> {
     TcpListener::from(descriptor.try_clone().ok()?).local_addr().ok()
 }
 
+fn path_of(descriptor: &OwnedFd) -> String {
+    socket_path(descriptor)
+        .map_or("an abstract socket".to_owned(), |path| path.display().to_string())
+}
+
 impl WantedSocket {
     fn listen(&self) -> io::Result<OwnedFd> {
         let listener = match self {
             Self::Tcp(address) | Self::Admin(address) => Listener::tcp(*address, BACKLOG, None),
             Self::Unix(path, mode) => Listener::unix(path, *mode, BACKLOG),
             Self::Upgrade(path) => Listener::unix(path, UPGRADE_MODE, BACKLOG),
+            Self::Activated(_) => Err(io::ErrorKind::NotFound.into()),
         };
         listener.map(Listener::into_descriptor)
     }
@@ -125,6 +177,7 @@ impl fmt::Display for WantedSocket {
         match self {
             Self::Tcp(address) => address.fmt(f),
             Self::Unix(path, _) => path.display().fmt(f),
+            Self::Activated(number) => write!(f, "socket {number} of the service manager"),
             Self::Admin(address) => write!(f, "{address} for --admin-listen"),
             Self::Upgrade(path) => write!(f, "{} for --upgrade-socket", path.display()),
         }

@@ -578,6 +578,8 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn resume(&mut self, saved: &[u8]) {
+        // Without a session, the connection has waited for this process to start, and nobody knows how long.
+        self.has_backlog = saved.is_empty();
         let Ok(((place, login), _)) =
             bincode::decode_from_slice::<SavedSession, _>(saved, standard())
         else {

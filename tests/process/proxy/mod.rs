@@ -1,5 +1,6 @@
 //! `ringcached proxy`, between applications that never retry and real nodes.
 
+mod activation;
 mod failover;
 mod monitoring;
 mod outage;
