@@ -26,6 +26,8 @@ pub(super) enum NoReply {
     Failed(Failure),
     /// The read has to miss.
     Hidden,
+    /// The client has no room for a value of this length.
+    TooLong(usize),
 }
 
 impl Answer {
@@ -57,10 +59,16 @@ impl Answer {
         }
     }
 
+    /// The length of the value, if the read was not executed because its client has no room for that.
+    pub(crate) fn excess_len(&self) -> Option<usize> {
+        if let Err(NoReply::TooLong(value_len)) = self.result { Some(value_len) } else { None }
+    }
+
     fn reply(&self) -> Result<Reply<Value<'_>>, Failure> {
         let (call, position) = match &self.result {
             Ok(answered) => answered,
             Err(NoReply::Failed(failure)) => return Err(*failure),
+            Err(NoReply::TooLong(_)) => return Err(Failure::NoMemory),
             Err(NoReply::Hidden) => return Ok(Reply::Done(Response::NOT_FOUND, None)),
         };
         let reply = call.outcome().and_then(|outcome| outcome.replies()?.get(*position));

@@ -348,6 +348,11 @@ impl Dispatcher {
                     State::Answered(Rc::clone(call), position)
                 }
                 Some(Reply::Failed(failure)) => State::Failed(failure),
+                Some(Reply::Postponed { value_len })
+                    if self.requests.get(number).wanted.is_exceeded_by(value_len) =>
+                {
+                    State::TooLong { value_len }
+                }
                 // Waiting for it would hold up all of this worker's other large values.
                 Some(Reply::Postponed { value_len })
                     if self.requests.wants_value(number) && !memory.could_hold(value_len) =>

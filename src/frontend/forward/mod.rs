@@ -350,6 +350,7 @@ impl Forwarding {
         failed_write::settle(&self.dispatcher, number, &state);
         let result = match state {
             State::Answered(call, position) => Ok((call, position)),
+            State::TooLong { value_len } => Err(NoReply::TooLong(value_len)),
             State::Hidden => Err(NoReply::Hidden),
             // Whatever has stopped the retry, the first attempt may have been executed.
             State::Failed(failure)

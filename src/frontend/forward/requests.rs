@@ -90,6 +90,10 @@ pub(super) enum State {
     Postponed {
         value_len: usize,
     },
+    /// It is a read whose client has no room for the value, and has to send it again itself.
+    TooLong {
+        value_len: usize,
+    },
     /// The reply is at this position of a call.
     Answered(Rc<ExecuteCall>, usize),
     Failed(Failure),

@@ -179,10 +179,11 @@ impl<'a> RequestBatch<'a> {
                 self.defer(request, placed, format, shared, out);
             }
             Primary::Me if request.reads() || self.worker.write_refusal().is_none() => {
-                // The primary only turns a request away if it has to wait for the disk.
-                if self.execute(Role::Primary, request, Some(placed), format, shared, out).is_err()
-                {
-                    self.defer(request, placed, format, shared, out);
+                match self.execute(Role::Primary, request, Some(placed), format, shared, out) {
+                    Ok(()) => {}
+                    Err(NotExecuted::TooLong(len)) => format.render_postponed(len, out.bytes()),
+                    // It has to wait for the disk.
+                    Err(_) => self.defer(request, placed, format, shared, out),
                 }
             }
             // `me` shows what the primary knows of an item.
@@ -280,11 +281,12 @@ impl<'a> RequestBatch<'a> {
         let worker = self.worker;
         let key = request.key;
         let has_read_lease = worker.router().has_read_lease(placed);
-        if has_read_lease
-            && worker.router().owns(placed)
-            && self.execute(Role::ReplicaRead, request, Some(placed), format, None, out).is_ok()
-        {
-            return worker.counters().reads_from_replica.add(1);
+        if has_read_lease && worker.router().owns(placed) {
+            match self.execute(Role::ReplicaRead, request, Some(placed), format, None, out) {
+                Ok(()) => return worker.counters().reads_from_replica.add(1),
+                Err(NotExecuted::TooLong(len)) => return format.render_postponed(len, out.bytes()),
+                Err(_) => {}
+            }
         }
 
         let now = worker.now();
@@ -296,6 +298,9 @@ impl<'a> RequestBatch<'a> {
             MirrorLookup::Current(mirror) => {
                 let response = mirror.response(now);
                 let value = response.has_value(request.wanted).then(|| mirror.value());
+                if value.is_some() && request.wanted.is_exceeded_by(mirror.value().len()) {
+                    return format.render_postponed(mirror.value().len(), out.bytes());
+                }
                 render(request, format, &response, value, out);
                 self.accounting.record(request, Dialect::of(format), &response);
                 worker.sample(key, || SampledOp::MirrorRead(mirror.value().len()));

@@ -157,6 +157,9 @@ impl AnswerWriter<'_> {
         answer: &Answer,
         out: &mut Output,
     ) {
+        if let Some(value_len) = answer.excess_len() {
+            return format.render_postponed(value_len, out.bytes());
+        }
         let dialect = Dialect::of(format);
         let result = answer.result().or_else(|failure| self.as_miss(request, format, failure));
         self.count_route(

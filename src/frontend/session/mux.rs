@@ -19,6 +19,7 @@ use ringcached_replication::{Dialect, REMOVAL_MARGIN_MS};
 use ringcached_store::{SharedValue, Store};
 use ringcached_wire::{WriteAttempt, WriteId, WriteTag};
 use std::mem;
+use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -349,11 +350,15 @@ fn serve(
 
 fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]) -> Request<'a> {
     let senders_now = Timestamp::from_unix_ms(u64::from(item.clock_s) * 1000);
-    Request {
+    let mut request = Request {
         key: HashedKey::new(client.worker().router().seed(), item.key),
         op: item.op.with_value(value).by_other_clock(senders_now, client.now()),
         wanted: item.wanted,
-    }
+    };
+    // A write may be a retry, so it is executed whatever the length of its value.
+    request.wanted.value_bytes_max =
+        if item.write.is_none() { NonZeroU32::new(item.room_bytes) } else { None };
+    request
 }
 
 fn format_of(item: &MuxItem<'_>) -> MuxFormat {

@@ -9,6 +9,7 @@ use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
+use std::num::NonZeroU32;
 
 impl Encode for Key<'_> {
     #[inline]
@@ -41,11 +42,13 @@ impl<'a, 'de: 'a, C> BorrowDecode<'de, C> for Op<'a> {
 impl Encode for Wanted {
     #[inline]
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { metadata, value, old_ttl, footprint } = *self;
-        let value = match value {
-            WantedValue::No => WireWantedValue::No,
-            WantedValue::Yes => WireWantedValue::Yes,
-            WantedValue::Unless(cas) => WireWantedValue::Unless(cas),
+        let Self { metadata, value, value_bytes_max, old_ttl, footprint } = *self;
+        let value = match (value, value_bytes_max) {
+            (WantedValue::No, _) => WireWantedValue::No,
+            (WantedValue::Yes, None) => WireWantedValue::Yes,
+            (WantedValue::Unless(cas), None) => WireWantedValue::Unless(cas),
+            (WantedValue::Yes, Some(max)) => WireWantedValue::UpTo(max),
+            (WantedValue::Unless(cas), Some(max)) => WireWantedValue::UpToUnless(max, cas),
         };
         (metadata, value, old_ttl, footprint).encode(encoder)
     }
@@ -55,12 +58,14 @@ impl<'de, C> BorrowDecode<'de, C> for Wanted {
     #[inline]
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
         let (metadata, value, old_ttl, footprint) = BorrowDecode::borrow_decode(d)?;
-        let value = match value {
-            WireWantedValue::No => WantedValue::No,
-            WireWantedValue::Yes => WantedValue::Yes,
-            WireWantedValue::Unless(cas) => WantedValue::Unless(cas),
+        let (value, value_bytes_max) = match value {
+            WireWantedValue::No => (WantedValue::No, None),
+            WireWantedValue::Yes => (WantedValue::Yes, None),
+            WireWantedValue::Unless(cas) => (WantedValue::Unless(cas), None),
+            WireWantedValue::UpTo(max) => (WantedValue::Yes, Some(max)),
+            WireWantedValue::UpToUnless(max, cas) => (WantedValue::Unless(cas), Some(max)),
         };
-        Ok(Self { metadata, value, old_ttl, footprint })
+        Ok(Self { metadata, value, value_bytes_max, old_ttl, footprint })
     }
 }
 
@@ -134,6 +139,8 @@ enum WireWantedValue {
     No,
     Yes,
     Unless(u64),
+    UpTo(NonZeroU32),
+    UpToUnless(NonZeroU32, u64),
 }
 
 /// An [`Op`], with each expiry as a word.

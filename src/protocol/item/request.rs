@@ -2,6 +2,7 @@
 //! renders a [`Response`], and everything between the two works with these types alone.
 
 use super::{Get, HashedKey, Meta, Op, Outcome, RecacheTerms, Timestamp, Ttl};
+use std::num::NonZeroU32;
 
 /// A request for one item.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +48,8 @@ pub struct Wanted {
     pub metadata: bool,
     /// Whether to return the value.
     pub value: WantedValue,
+    /// The longest value that the client has room for. A read that finds a longer one is not executed.
+    pub value_bytes_max: Option<NonZeroU32>,
     /// Whether to report [`Response::old_ttl`].
     pub old_ttl: bool,
     /// Whether to report [`ItemFacts::footprint`].
@@ -55,14 +58,33 @@ pub struct Wanted {
 
 impl Wanted {
     /// Nothing but the outcome.
-    pub const NOTHING: Self =
-        Self { metadata: false, value: WantedValue::No, old_ttl: false, footprint: false };
+    pub const NOTHING: Self = Self {
+        metadata: false,
+        value: WantedValue::No,
+        value_bytes_max: None,
+        old_ttl: false,
+        footprint: false,
+    };
 
     /// The item's metadata.
     pub const METADATA: Self = Self { metadata: true, ..Self::NOTHING };
 
     /// The metadata and the value.
     pub const VALUE: Self = Self { value: WantedValue::Yes, ..Self::METADATA };
+
+    /// Whether the client has no room for a value of this length.
+    #[inline]
+    #[must_use]
+    pub fn is_exceeded_by(self, value_len: usize) -> bool {
+        self.value_bytes_max.is_some_and(|max| value_len > max.get() as usize)
+    }
+
+    /// Whether the response would have the value of such an item, but the client has no room for it.
+    #[inline]
+    #[must_use]
+    pub fn lacks_room_for(self, cas: u64, value_len: usize) -> bool {
+        self.is_exceeded_by(value_len) && self.value.of(cas)
+    }
 }
 
 /// Whether a response includes the item's value.

@@ -71,6 +71,18 @@ impl ValueFormat {
 }
 
 impl<'a> ReplyFormat<'a> {
+    /// Tells the client that it has [no room](crate::item::Wanted::value_bytes_max) for a value of this
+    /// length. Only multiplexed requests have such a limit.
+    #[cold]
+    pub fn render_postponed(&self, value_len: usize, out: &mut Vec<u8>) {
+        match self {
+            Self::Mux(format) => {
+                format.write(MuxResult::Postponed { value_len: value_len as u32 }, out)
+            }
+            _ => self.render_failure(Failure::NoMemory, out),
+        }
+    }
+
     /// Keeps CAS tokens out of the replies to classic and binary reads.
     #[inline]
     pub fn hide_cas(&mut self) {

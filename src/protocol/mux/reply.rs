@@ -50,7 +50,8 @@ impl MuxReply<'_> {
 pub enum MuxResult<'a> {
     /// It was executed.
     Done(Response),
-    /// It has found a value that the client has no room for, and has to be sent again.
+    /// It has found a value that the client has no room for, and has to be sent again. If it only reads,
+    /// it has left no trace.
     Postponed {
         /// The length of that value.
         value_len: u32,

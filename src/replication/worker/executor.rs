@@ -70,6 +70,9 @@ pub enum NotExecuted {
     /// It is a read whose [`FlashWait`] has not brought the value.
     #[error(transparent)]
     Unreadable(FlashReadError),
+    /// It is a read whose client has no room for a value of this length. It has not been counted.
+    #[error("the client has no room for {0} bytes")]
+    TooLong(usize),
 }
 
 impl<'a> Executor<'a> {
@@ -228,21 +231,31 @@ impl<'a> Executor<'a> {
             Op::Get(get @ Get { touch: None, .. }) if !self.is_retry() => {
                 let answer = |item: &StoredItem<'_>| {
                     let meta = item.meta();
+                    check_room(request, item, &meta)?;
                     // An owner that answers in place of the primary grants no right to recache.
                     if role != Role::HedgedRead && !reads_only(get, Some(&meta), self.now()) {
                         before = Some(meta);
-                        return;
+                        return Ok(());
                     }
                     response = self.found(request, item, &meta);
                     if response.has_value(request.wanted) {
                         take_value(&response, item);
                     }
+                    Ok(())
                 };
                 let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
                 let fill = |item: &mut StoredItem<'_>| self.fill(role, request, item);
                 let is_hit = self
                     .store()
-                    .read_filling(request.key, self.now(), mode, fill, answer, |()| true)?
+                    .read_filling(
+                        request.key,
+                        self.now(),
+                        mode,
+                        fill,
+                        answer,
+                        Result::<(), NotExecuted>::is_ok,
+                    )?
+                    .transpose()?
                     .is_some();
                 if !get.unseen {
                     self.worker.sample(request.key, || SampledOp::Read);
@@ -309,6 +322,7 @@ impl<'a> Executor<'a> {
         item: &mut StoredItem<'_>,
     ) -> Result<(), NotExecuted> {
         let meta = item.meta();
+        check_room(request, item, &meta)?;
         let will_write = role == Role::Primary
             && matches!(&request.op, Op::Get(get) if !reads_only(get, Some(&meta), self.now()));
         match self.load_of(request.key).and_then(|load| load.fill(item)) {
@@ -376,15 +390,14 @@ impl<'a> Executor<'a> {
         }
         let answer = |item: &StoredItem<'_>| {
             let meta = item.meta();
-            (item.value_len() <= room_bytes && reads_only(get, Some(&meta), self.now())).then(
-                || {
-                    let response = self.found(request, item, &meta);
-                    if response.has_value(request.wanted) {
-                        take_value(&response, item);
-                    }
-                    response
-                },
-            )
+            let fits = item.value_len() <= room_bytes && check_room(request, item, &meta).is_ok();
+            (fits && reads_only(get, Some(&meta), self.now())).then(|| {
+                let response = self.found(request, item, &meta);
+                if response.has_value(request.wanted) {
+                    take_value(&response, item);
+                }
+                response
+            })
         };
         let fill = |item: &mut StoredItem<'_>| self.fill(Role::Primary, request, item);
         let found = self
@@ -410,20 +423,22 @@ impl<'a> Executor<'a> {
         let soon = now.after_ms(1000 * u64::from(EXPIRY_SLACK_S));
         let answer = |item: &StoredItem<'_>| {
             let meta = item.meta();
+            check_room(request, item, &meta)?;
             let is_plain =
                 meta.recache == RecacheState::default() && reads_only(get, Some(&meta), now);
-            (is_plain && meta.expiry.is_unexpired_on_all_nodes(soon)).then(|| {
+            Ok((is_plain && meta.expiry.is_unexpired_on_all_nodes(soon)).then(|| {
                 let response = self.found(request, item, &meta);
                 if response.has_value(request.wanted) {
                     take_value(&response, item);
                 }
                 response
-            })
+            }))
         };
         let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::CountedIfFound };
         let fill = |item: &mut StoredItem<'_>| self.fill(Role::ReplicaRead, request, item);
-        let response =
-            self.store().read_filling(request.key, now, mode, fill, answer, |_| true)?.flatten();
+        let counts = Result::<_, NotExecuted>::is_ok;
+        let found = self.store().read_filling(request.key, now, mode, fill, answer, counts)?;
+        let response = found.transpose()?.flatten();
         if response.is_some() && !get.unseen {
             self.worker.sample(request.key, || SampledOp::Read);
         }
@@ -628,6 +643,19 @@ impl<'a> Executor<'a> {
     fn store(&self) -> &'a WorkerStore {
         &self.worker.store
     }
+}
+
+/// Turns a read away if its client would only have to send it again, with more room for the value.
+#[inline]
+fn check_room(
+    request: &Request<'_>,
+    item: &StoredItem<'_>,
+    meta: &Meta,
+) -> Result<(), NotExecuted> {
+    if request.wanted.lacks_room_for(meta.cas, item.value_len()) {
+        return Err(NotExecuted::TooLong(item.value_len()));
+    }
+    Ok(())
 }
 
 impl Drop for Executor<'_> {

@@ -73,6 +73,9 @@ impl FlashWait {
         let is_loading = self.loads.last().is_some_and(|load| load.hash() == request.key.hash);
         let load = |item: &StoredItem<'_>| {
             let meta = item.meta();
+            if request.wanted.lacks_room_for(meta.cas, item.value_len()) {
+                return None;
+            }
             let is_returned = matches!(request.op, Op::Get(_)) && request.wanted.value.of(meta.cas);
             if is_returned {
                 *room_bytes = room_bytes.checked_sub(item.value_len())?;

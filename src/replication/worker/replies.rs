@@ -158,6 +158,7 @@ impl<'a> ReplyBuilder<'a> {
             NotExecuted::NeedsFlashWait => {
                 Reply::Postponed { value_len: self.value_len(request, Version::ZERO) }
             }
+            NotExecuted::TooLong(value_len) => Reply::Postponed { value_len },
             NotExecuted::Unreadable(_) => Reply::Unreadable,
         }
     }

@@ -49,3 +49,36 @@ fn a_read_that_expires_a_large_value_still_returns_it() {
     let replies = client::Client::new().ask(&(set("k", &value) + "gat -1 k\r\nget k\r\n"));
     assert!(replies == [STORED, &hit("k", &value), MISS].concat(), "{} bytes", replies.len());
 }
+
+/// A proxy first asks with too little room for such a value.
+#[test]
+fn a_read_of_a_large_value_is_executed_once() {
+    let value = "v".repeat(300_000);
+    for nodes in [1, 3] {
+        let cluster = Cluster::builder().nodes(nodes).start();
+        let proxy = Proxy::of(&cluster);
+        let mut client = proxy.connect();
+        for key in super::keys(6) {
+            client.ask(&set(&key, &value), STORED);
+            client.send(format!("mg {key} v h\r\n"));
+            assert_eq!(client.line(), "VA 300000 h0\r\n");
+            client.line();
+        }
+        let hits: usize = cluster.iter().map(|node| node.count("stats", "get_hits")).sum();
+        assert_eq!(hits, 6);
+    }
+}
+
+#[test]
+fn a_large_value_is_loaded_from_flash_once_and_stays_there() {
+    let cluster = Cluster::builder().nodes(1).memory_mb(8).flash_mb(64).start();
+    let proxy = Proxy::of(&cluster);
+    let mut client = proxy.connect();
+    let value = "v".repeat(300_000);
+    for key in super::keys(100) {
+        client.ask(&set(&key, &value), STORED);
+    }
+    assert!(client.request("get key-0\r\n").unwrap() == hit("key-0", &value));
+    let counts = ["get_extstore", "recache_from_extstore", "get_hits"];
+    assert_eq!(counts.map(|name| cluster[0].count("stats", name)), [1, 0, 1]);
+}
