@@ -11,6 +11,9 @@ pub struct ProxyReport {
     pub name: String,
     /// The release that it runs.
     pub version: String,
+    /// Its user, or the listener that it has connected to, if that may not write every key. Nothing in such a
+    /// report can make the cluster unhealthy.
+    pub tenant: Option<String>,
     /// The connections of its applications.
     pub connections: u64,
     /// Their requests in the last minute.

@@ -145,6 +145,19 @@ impl Gate {
         self.user().is_some_and(|user| permissions::is_admin(&user.user.rights))
     }
 
+    /// Whether the client may write every key, so that the state of the whole cache is in its hands anyway.
+    #[must_use]
+    pub fn may_write_all_keys(&self) -> bool {
+        let writes_all = |rights: &Rights| rights.keys.are_all() && permissions::may_write(rights);
+        self.is_logged_in() && self.rights().is_none_or(writes_all)
+    }
+
+    /// The name of the client's user, if it has one.
+    #[must_use]
+    pub fn user_name(&self) -> Option<&[u8]> {
+        self.user().map(|user| &*user.user.name)
+    }
+
     /// Whether the client must not win the right to recache an item, because it may not write it.
     /// Those who could refill the item would wait for it in vain.
     #[inline]

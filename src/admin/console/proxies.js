@@ -7,7 +7,8 @@ import { Table, valueColumn } from "./table.js";
 
 /** The worst comes first, and a proxy is in the first one that applies. */
 const STATES = [
-    { word: "overflowed", level: "critical", applies: (proxy) => proxy.dropped_removals > 0 },
+    { word: "overflowed", level: "critical", applies: (proxy) => proxy.dropped_removals > 0 && !proxy.tenant },
+    { word: "overflowed", level: "warning", applies: (proxy) => proxy.dropped_removals > 0 },
     { word: "failing", level: "warning", applies: (proxy) => proxy.failed_reads + proxy.failed_writes > 0 },
     { word: "removing", level: "busy", applies: (proxy) => proxy.pending_removals > 0 },
     { word: "ok", level: "good", applies: () => true },
@@ -16,7 +17,7 @@ const STATES = [
 const rankOf = (proxy) => STATES.findIndex(({ applies }) => applies(proxy));
 
 const COLUMNS = [
-    valueColumn("Proxy", ({ name }) => name, "proxy"),
+    valueColumn("Proxy", ({ name, tenant }) => (tenant ? `${name} (${tenant})` : name), "proxy"),
     { label: "State", className: "state", show: (cell, proxy) => showLevel(cell, STATES[rankOf(proxy)]) },
     valueColumn("Version", ({ version }) => version, "detail"),
     valueColumn("Connections", ({ connections }) => count(connections), "number detail"),

@@ -140,6 +140,9 @@ pub(crate) fn namespaces(namespaces: &[NamespaceReport]) -> TextTable {
 pub(super) fn proxies(proxies: &[ringcached_report::ProxyReport]) -> TextTable {
     let mut table = TableBuilder::new(proxies);
     table.words("proxy", |proxy| proxy.name.clone());
+    if proxies.iter().any(|proxy| proxy.tenant.is_some()) {
+        table.words("tenant", |proxy| proxy.tenant.clone());
+    }
     table.words("version", |proxy| proxy.version.clone());
     table.numbers("connections", |proxy| proxy.connections, thousands);
     table.numbers("requests", |proxy| proxy.requests, thousands).headed("REQUESTS/MIN");

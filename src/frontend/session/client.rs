@@ -69,6 +69,11 @@ impl<'a> ClientContext<'a> {
         self.connection.map_or(&ClientAddress::Unix, |connection| &connection.peer)
     }
 
+    /// The port or socket that the client has connected to, as `stats conns` names it.
+    pub(super) fn listener(self) -> &'a str {
+        self.connection.map_or("", |connection| &connection.listener)
+    }
+
     /// The rights that come with the port or socket that the client has connected to, if any.
     pub(super) fn listener_rights(self) -> Option<&'a Arc<Rights>> {
         let listener = &*self.connection?.listener;

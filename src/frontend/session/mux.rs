@@ -254,7 +254,9 @@ impl MuxSession {
                 return skip;
             }
             MuxRequest::Proxy { name, version, figures } => {
-                client.front().stats.proxies.record(name, version, figures, cluster_now(client));
+                let tenant = tenant_of(client, gate.as_deref());
+                let proxies = &client.front().stats.proxies;
+                proxies.record(name, version, tenant.as_deref(), figures, cluster_now(client));
                 return skip;
             }
         };
@@ -359,6 +361,17 @@ fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]
     request.wanted.value_bytes_max =
         if item.write.is_none() { NonZeroU32::new(item.room_bytes) } else { None };
     request
+}
+
+/// The user of a client that may not write every key, or else the listener that limits it.
+fn tenant_of(client: ClientContext<'_>, gate: Option<&Gate>) -> Option<String> {
+    let name = gate.filter(|gate| !gate.may_write_all_keys())?.user_name();
+    Some(
+        name.map_or_else(
+            || client.listener().to_owned(),
+            |name| String::from_utf8_lossy(name).into(),
+        ),
+    )
 }
 
 fn format_of(item: &MuxItem<'_>) -> MuxFormat {

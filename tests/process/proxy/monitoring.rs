@@ -4,6 +4,7 @@ use super::{MISS, STORED, assert_fails, get, hit, set};
 use crate::support::cluster::Cluster;
 use crate::support::http::raw;
 use crate::support::metrics::value;
+use crate::support::node::Node;
 use crate::support::program::{assert_prints, program};
 use crate::support::proxy::Proxy;
 use crate::support::wait::wait_until;
@@ -80,4 +81,28 @@ fn status_shows_the_proxy_and_the_failures_that_no_node_has_seen() {
     let _others = [proxy.connect(), proxy.connect(), proxy.connect(), proxy.connect()];
     wait_until("the successor reports", || proxies().iter().any(|proxy| proxy["connections"] == 5));
     assert_eq!(proxies().len(), 1);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_proxy_that_may_not_write_every_key_is_listed_as_a_tenants() {
+    for (namespaces, commands, tenant) in [
+        ("'all'", "['read', 'write']", None),
+        ("'all'", "['read']", Some("default")),
+        ("['app']", "['read', 'write']", Some("default")),
+    ] {
+        let config = format!(
+            "namespaces.app.prefix = 'app:'\n[users.default]\nnamespaces = {namespaces}\ncommands = {commands}\n"
+        );
+        let node = Node::builder().standalone().threads(1).config(&config).start();
+        let _proxy = Proxy::builder(node.address()).start();
+        let status = format!("status -o json --server {}", node.ready()["admin"].as_str().unwrap());
+        let mut listed = Value::Null;
+        wait_until("the proxy is listed", || {
+            let output = program(&status).output().unwrap();
+            listed = serde_json::from_slice::<Value>(&output.stdout).unwrap()["proxies"][0].clone();
+            !listed.is_null()
+        });
+        assert_eq!(listed["tenant"].as_str(), tenant);
+    }
 }
