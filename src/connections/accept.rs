@@ -5,8 +5,9 @@
 use super::events::ConnectionEvent;
 use super::inbox::ArrivingConnection;
 use super::listen::Listener;
+use super::permits::TOO_MANY;
 use super::record::{ClientAddress, NewConnection, Transport};
-use super::registry::{ConnectionPermit, ConnectionRegistry};
+use super::registry::ConnectionRegistry;
 use super::stop::StopListener;
 use super::suspended::{ResumedState, SuspendedConnection};
 use ringcached_credentials::Tls;
@@ -14,7 +15,6 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc;
@@ -23,16 +23,12 @@ use tokio::sync::mpsc;
 /// of file descriptors, which ends when a connection closes.
 pub const ACCEPT_PAUSE_MS: std::ops::RangeInclusive<u64> = 10..=1000;
 
-/// memcached's reply to a connection above the limit.
-const TOO_MANY: &[u8] = b"ERROR Too many open connections\r\n";
-
 /// An accepted connection on its way to a worker.
 #[derive(Debug)]
 pub(super) struct Accepted {
     pub(super) socket: TcpStream,
     pub(super) connection: NewConnection,
     pub(super) tls: Option<Arc<Tls>>,
-    pub(super) permit: ConnectionPermit,
     pub(super) resumed: Option<ResumedState>,
 }
 
@@ -50,7 +46,6 @@ pub enum OverLimit {
 #[derive(Debug)]
 pub(super) struct Acceptor {
     pub(super) registry: Arc<ConnectionRegistry>,
-    pub(super) connections_max: usize,
     pub(super) over_limit: OverLimit,
     pub(super) workers: Vec<mpsc::UnboundedSender<ArrivingConnection>>,
 }
@@ -93,7 +88,7 @@ impl Acceptor {
         let sockets = sockets.into_async()?;
         let mut pause_ms = *ACCEPT_PAUSE_MS.start();
         loop {
-            if self.over_limit == OverLimit::Wait && self.registry.is_full(self.connections_max) {
+            if self.over_limit == OverLimit::Wait && self.registry.permits().is_full() {
                 self.wait_for_room().await;
             }
             match sockets.accept().await {
@@ -133,8 +128,7 @@ impl Acceptor {
         tls: Option<&Arc<Tls>>,
         resumed: Option<ResumedState>,
     ) {
-        let Some(permit) = self.registry.acquire_permit(self.connections_max) else {
-            self.registry.counts().rejected.fetch_add(1, Ordering::Relaxed);
+        let Some(permit) = self.registry.permits().acquire() else {
             self.registry.notify(&ConnectionEvent::OverLimit(&peer));
             if tls.is_none() {
                 // The text fits into the send buffer of a new socket. An error means that the
@@ -150,9 +144,9 @@ impl Acceptor {
         };
         let listener = Arc::clone(listener);
         let id = self.registry.new_id();
-        let connection = NewConnection { id, transport, peer, listener };
+        let connection = NewConnection { id, transport, peer, listener, permit };
         let worker = self.registry.balancer().deal();
-        let accepted = Accepted { socket, connection, tls: tls.cloned(), permit, resumed };
+        let accepted = Accepted { socket, connection, tls: tls.cloned(), resumed };
         // Sending fails only if the worker has ended, which happens when the node stops.
         let _ = self.workers[worker].send(ArrivingConnection::Accepted(accepted));
     }
@@ -160,7 +154,7 @@ impl Acceptor {
     /// Pauses accepting until a connection closes.
     async fn wait_for_room(&self) {
         self.registry.begin_pause();
-        while self.registry.is_full(self.connections_max) {
+        while self.registry.permits().is_full() {
             sleep_ms(*ACCEPT_PAUSE_MS.start()).await;
         }
         self.registry.end_pause();

@@ -5,6 +5,7 @@ use super::accept::{self, Acceptor, OverLimit};
 use super::budget::Budget;
 use super::inbox::WorkerAddress;
 use super::listen::Listener;
+use super::permits::Permits;
 use super::registry::ConnectionRegistry;
 use super::stop::{Stop, Stopper};
 use super::timeouts::ClientTimeouts;
@@ -26,6 +27,8 @@ pub struct ClientsConfig {
     pub shuffle_period: Option<Duration>,
     /// The greatest number of connections at a time.
     pub connections_max: usize,
+    /// The greatest number of further connections, [of proxies](crate::ConnectionRecord::count_as_proxy).
+    pub proxy_connections_max: usize,
     /// The policy for connections above the limit.
     pub over_limit: OverLimit,
     /// Bytes that all connections together may hold for requests and replies in progress.
@@ -62,7 +65,10 @@ impl ServerHandle {
     #[must_use]
     pub fn new(config: &ClientsConfig) -> Self {
         Self {
-            registry: ConnectionRegistry::new(config.workers),
+            registry: ConnectionRegistry::new(
+                config.workers,
+                Permits::new(config.connections_max, config.proxy_connections_max),
+            ),
             stopper: Stopper::default(),
             budget: Budget::new(config.buffers_bytes),
         }
@@ -110,9 +116,8 @@ impl Clients {
         }
         let registry = Arc::clone(&server.registry);
         let stop = server.stopper.listener();
-        let connections_max = config.connections_max;
         let over_limit = config.over_limit;
-        let acceptor = Acceptor { registry, connections_max, over_limit, workers };
+        let acceptor = Acceptor { registry, over_limit, workers };
         clients.spawn("accept".to_owned(), move || accept::accept(acceptor, listeners, &stop))?;
         Ok(clients)
     }

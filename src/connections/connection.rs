@@ -17,6 +17,7 @@ use super::budget::BUDGET_STEP_BYTES;
 use super::buffers::{ConnectionBuffers, PartialValue, RequestSize};
 use super::handler::DetachedHandler;
 use super::inbox::{ArrivingConnection, MovedConnection};
+use super::permits::TOO_MANY;
 use super::record::{CloseReason, ConnectionPhase, ConnectionSignal};
 use super::stream::{Stream, has_hung_up, has_input, poll_send, poll_sent};
 use super::suspended::{ResumedState, SuspendedConnection};
@@ -196,8 +197,8 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     #[cold]
     fn finish_move(self, PreparedMove { inbox, socket, handler }: PreparedMove) {
         let stream = self.stream.with_socket(socket);
-        let (record, permit) = self.slot.leave();
-        let moved = MovedConnection { stream, handler, buffers: self.buffers, record, permit };
+        let record = self.slot.leave();
+        let moved = MovedConnection { stream, handler, buffers: self.buffers, record };
         // Sending fails only if the worker has ended, which happens when the node stops.
         let _ = inbox.send(ArrivingConnection::Moved(moved));
     }
@@ -397,7 +398,10 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     /// would take the partial reply for a complete one.
     fn poll_abort(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_sending() {
-            // The result does not matter: the connection closes anyway.
+            // The results do not matter: the connection closes anyway.
+            if self.slot.record.permit.is_on_trial() && self.step == ConnectionStep::Read {
+                let _ = Pin::new(&mut self.stream).poll_write(cx, TOO_MANY);
+            }
             let _ = self.poll_close(cx)?;
         }
         Poll::Ready(Ok(()))
@@ -529,6 +533,11 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     /// Answers all complete requests in `input` and sends the replies. Returns the number of bytes
     /// consumed.
     fn answer(&mut self, input: &[u8], cx: &mut Context<'_>) -> io::Result<usize> {
+        if self.slot.record.permit.is_on_trial() && !self.handler.may_be_proxy(input) {
+            self.slot.worker.registry().record_refusal(&self.slot.record);
+            self.refuse(TOO_MANY);
+            return Ok(input.len());
+        }
         let worker = Rc::clone(&self.slot.worker);
         let out = &mut *worker.output.borrow_mut();
         out.clear();
@@ -737,6 +746,6 @@ mod tests {
         // Includes the handler, which takes 56 bytes for a session.
         assert!(size_of::<Connection<TcpStream, [u64; 7]>>() <= 120);
         // Includes the two reference counts of the `Arc`.
-        assert!(size_of::<ConnectionRecord>() + 16 <= 104);
+        assert!(size_of::<ConnectionRecord>() + 16 <= 120);
     }
 }

@@ -44,6 +44,13 @@ pub trait ConnectionHandler {
         None
     }
 
+    /// Whether a proxy could have sent this before it is [recognised](ConnectionRecord::count_as_proxy). A
+    /// connection above the limit is refused as soon as that is not so.
+    fn may_be_proxy(&self, input: &[u8]) -> bool {
+        let _ = input;
+        false
+    }
+
     /// Answers as many complete requests at the start of `input` as possible, and returns how many
     /// bytes it consumed. The next call gets the rest with newly received input. After
     /// [`Next::Write`] it comes once `out` is empty.

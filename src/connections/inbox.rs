@@ -6,7 +6,6 @@ use super::accept::Accepted;
 use super::buffers::ConnectionBuffers;
 use super::handler::DetachedHandler;
 use super::record::ConnectionRecord;
-use super::registry::ConnectionPermit;
 use super::stream::ClientStream;
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
@@ -30,7 +29,6 @@ pub(super) struct MovedConnection {
     pub(super) buffers: Option<Box<ConnectionBuffers>>,
     /// The record that it had on the last worker.
     pub(super) record: Arc<ConnectionRecord>,
-    pub(super) permit: ConnectionPermit,
 }
 
 /// A worker, as the other workers reach it.

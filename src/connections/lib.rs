@@ -20,6 +20,7 @@ mod inbox;
 mod listen;
 mod load_watch;
 mod output;
+mod permits;
 mod record;
 mod registry;
 mod request_memory;

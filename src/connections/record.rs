@@ -3,6 +3,7 @@
 //! The connection updates it with plain atomic stores, and other threads only read it.
 
 use crate::budget::BUDGET_STEP_BYTES;
+use crate::permits::ConnectionPermit;
 use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
@@ -98,6 +99,7 @@ pub struct ConnectionRecord {
     pub peer: ClientAddress,
     /// The listener that accepted the connection, in memcached's format.
     pub listener: Arc<String>,
+    pub(super) permit: ConnectionPermit,
     phase: AtomicU8,
     /// When the last request was answered, on the registry's clock.
     last_s: AtomicU32,
@@ -142,6 +144,7 @@ pub(super) struct NewConnection {
     pub(super) transport: Transport,
     pub(super) peer: ClientAddress,
     pub(super) listener: Arc<String>,
+    pub(super) permit: ConnectionPermit,
 }
 
 impl ConnectionRecord {
@@ -151,6 +154,7 @@ impl ConnectionRecord {
             transport: connection.transport,
             peer: connection.peer,
             listener: connection.listener,
+            permit: connection.permit,
             phase: AtomicU8::new(ConnectionPhase::Idle as u8),
             last_s: AtomicU32::new(now_s),
             since_s: AtomicU32::new(now_s),
@@ -172,6 +176,7 @@ impl ConnectionRecord {
             transport: self.transport,
             peer: self.peer.clone(),
             listener: Arc::clone(&self.listener),
+            permit: self.permit.transfer(),
         };
         Self {
             phase: self.phase.load(Relaxed).into(),
@@ -189,6 +194,7 @@ impl ConnectionRecord {
             transport: Transport::Unix,
             peer: ClientAddress::Unix,
             listener: Arc::default(),
+            permit: crate::permits::Permits::new(1, 0).acquire().unwrap(),
         };
         Self::new(connection, 0, 0)
     }
@@ -196,6 +202,12 @@ impl ConnectionRecord {
     /// Sets the waker of the connection's task, which stays as it is.
     pub(super) fn set_task(&self, waker: &Waker) {
         self.task.get_or_init(|| waker.clone());
+    }
+
+    /// Counts the connection against the limit for proxies from now on, unless that is reached. Only its own
+    /// handler may call this.
+    pub fn count_as_proxy(&self) {
+        self.permit.exchange_for_proxy();
     }
 
     /// The current phase.

@@ -7,10 +7,11 @@
 
 use super::balancer::Balancer;
 use super::events::{ConnectionEvent, EventListener};
+use super::permits::Permits;
 use super::record::ConnectionRecord;
 use super::suspended::SuspendedConnection;
 use ringcached_sync::Locked;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use Ordering::Relaxed;
 pub struct ConnectionRegistry {
     started: Instant,
     next_id: AtomicU64,
-    current: AtomicUsize,
+    permits: Arc<Permits>,
     pauses: Mutex<AcceptPauses>,
     /// The listening sockets, each with its number and its name in memcached's format.
     listeners: OnceLock<Vec<(u64, Arc<String>)>>,
@@ -90,8 +91,6 @@ impl ConnectionList {
 /// Counters of rare events, shared by all workers.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionCounts {
-    pub(super) total: AtomicU64,
-    pub(super) rejected: AtomicU64,
     pub(super) listen_disabled: AtomicU64,
     pub(super) idle_kicks: AtomicU64,
     pub(super) slow_request_kicks: AtomicU64,
@@ -106,8 +105,10 @@ pub(super) struct ConnectionCounts {
 /// A snapshot of the connection counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionStats {
-    /// Open connections.
+    /// Open connections that count against the limit.
     pub current: u64,
+    /// Open connections of proxies, which have a limit of their own.
+    pub proxies: u64,
     /// Connections ever served.
     pub total: u64,
     /// Connections refused because the limit was reached.
@@ -161,11 +162,11 @@ impl AcceptPauses {
 }
 
 impl ConnectionRegistry {
-    pub(super) fn new(workers: usize) -> Arc<Self> {
+    pub(super) fn new(workers: usize, permits: Arc<Permits>) -> Arc<Self> {
         Arc::new(Self {
             started: Instant::now(),
             next_id: AtomicU64::new(1),
-            current: AtomicUsize::new(0),
+            permits,
             pauses: Mutex::default(),
             listeners: OnceLock::new(),
             counts: ConnectionCounts::default(),
@@ -185,9 +186,10 @@ impl ConnectionRegistry {
         };
         let pauses = *self.pauses.locked();
         ConnectionStats {
-            current: self.current.load(Relaxed) as u64,
-            total: counts.total.load(Relaxed),
-            rejected: counts.rejected.load(Relaxed),
+            current: self.permits.clients() as u64,
+            proxies: self.permits.proxies() as u64,
+            total: self.permits.admitted(),
+            rejected: self.permits.refused(),
             listen_disabled: counts.listen_disabled.load(Relaxed),
             accepting: pauses.active == 0,
             accept_paused_us: pauses.total().as_micros() as u64,
@@ -302,44 +304,14 @@ impl ConnectionRegistry {
         }
     }
 
-    /// A permit for one more connection, or `None` if the limit is reached.
-    pub(super) fn acquire_permit(self: &Arc<Self>, limit: usize) -> Option<ConnectionPermit> {
-        let more = |current| (current < limit).then_some(current + 1);
-        self.current.fetch_update(Relaxed, Relaxed, more).ok()?;
-        Some(ConnectionPermit(Some(Arc::clone(self))))
+    pub(super) fn permits(&self) -> &Arc<Permits> {
+        &self.permits
     }
 
-    /// Releases the permit of a connection.
-    pub(super) fn release_permit(&self) {
-        self.current.fetch_sub(1, Relaxed);
-    }
-
-    pub(super) fn is_full(&self, limit: usize) -> bool {
-        self.current.load(Relaxed) >= limit
-    }
-}
-
-/// The permit for one connection, released on drop.
-#[derive(Debug)]
-pub(super) struct ConnectionPermit(Option<Arc<ConnectionRegistry>>);
-
-impl ConnectionPermit {
-    /// Takes back a permit that was [kept](Self::keep).
-    pub(super) fn reclaim(registry: &Arc<ConnectionRegistry>) -> Self {
-        Self(Some(Arc::clone(registry)))
-    }
-
-    /// Keeps the permit in use. The owner has to call [`ConnectionRegistry::release_permit`] later.
-    pub(super) fn keep(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        if let Some(registry) = &self.0 {
-            registry.release_permit();
-        }
+    /// Counts and reports a connection whose trial has failed.
+    pub(super) fn record_refusal(&self, record: &ConnectionRecord) {
+        record.permit.count_refusal();
+        self.notify(&ConnectionEvent::OverLimit(&record.peer));
     }
 }
 

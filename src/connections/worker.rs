@@ -136,8 +136,8 @@ fn admit(
 }
 
 fn take_over(worker: &Rc<WorkerState>, moved: MovedConnection, factory: &mut impl HandlerFactory) {
-    let MovedConnection { stream, handler: state, buffers, record, permit } = moved;
-    let slot = ConnectionSlot::after_move(worker, &record, permit);
+    let MovedConnection { stream, handler: state, buffers, record } = moved;
+    let slot = ConnectionSlot::after_move(worker, &record);
     let mut handler = factory.create(&slot.record);
     handler.attach(state);
     match stream {
@@ -151,9 +151,8 @@ fn take_over(worker: &Rc<WorkerState>, moved: MovedConnection, factory: &mut imp
 }
 
 fn open(worker: &Rc<WorkerState>, accepted: Accepted, factory: &mut impl HandlerFactory) {
-    let Accepted { socket, connection, tls, permit, resumed } = accepted;
-    let slot = ConnectionSlot::new(worker, connection, permit);
-    worker.counts().total.fetch_add(1, Ordering::Relaxed);
+    let Accepted { socket, connection, tls, resumed } = accepted;
+    let slot = ConnectionSlot::new(worker, connection);
     let handler = factory.create(&slot.record);
     // If tokio cannot watch the socket, it is dropped and thereby closed.
     let Ok(socket) = TcpStream::from_std(socket) else { return };

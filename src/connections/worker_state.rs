@@ -6,10 +6,11 @@ use super::handler::Pressure;
 use super::inbox::WorkerAddress;
 use super::load_watch::LoadWatch;
 use super::output::Output;
+use super::permits::TRIAL_S;
 use super::record::{
     CloseReason, ConnectionPhase, ConnectionRecord, ConnectionSignal, NewConnection,
 };
-use super::registry::{ConnectionCounts, ConnectionPermit, ConnectionRegistry, WorkerConnections};
+use super::registry::{ConnectionCounts, ConnectionRegistry, WorkerConnections};
 use super::request_memory::RequestMemory;
 use super::timeouts::{ClientTimeouts, ExpiredTimeout, has_stalled};
 use std::cell::{Cell, RefCell};
@@ -192,6 +193,12 @@ impl WorkerState {
             if let Some(overdue) = timeouts.overdue(record, self.now_s()).or(stall) {
                 overdue.count(self.counts(), record);
                 record.send_signal(ConnectionSignal::Abort);
+            } else if record.permit.is_on_trial()
+                && matches!(record.phase(), ConnectionPhase::Idle | ConnectionPhase::Head)
+                && self.now_s().saturating_sub(record.last_s()) > TRIAL_S
+            {
+                self.registry.record_refusal(record);
+                record.send_signal(ConnectionSignal::Abort);
             } else if record.phase() == ConnectionPhase::Sending {
                 // It then looks whether its client has read anything.
                 record.wake();
@@ -231,37 +238,26 @@ pub(super) struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    pub(super) fn new(
-        worker: &Rc<WorkerState>,
-        connection: NewConnection,
-        permit: ConnectionPermit,
-    ) -> Self {
+    pub(super) fn new(worker: &Rc<WorkerState>, connection: NewConnection) -> Self {
         let registry = &worker.registry;
         let now_s = registry.clock_s();
         let create = |slot| ConnectionRecord::new(connection, slot, now_s);
         let record = worker.connections().list().add(create);
         registry.notify(&ConnectionEvent::Opened(&record));
-        // The slot releases the permit when it is dropped.
-        permit.keep();
         Self { worker: Rc::clone(worker), record }
     }
 
     /// Gives a slot to a connection that had this record on another worker.
-    pub(super) fn after_move(
-        worker: &Rc<WorkerState>,
-        record: &ConnectionRecord,
-        permit: ConnectionPermit,
-    ) -> Self {
+    pub(super) fn after_move(worker: &Rc<WorkerState>, record: &ConnectionRecord) -> Self {
         let record = worker.connections().list().add(|slot| record.moved_to(slot));
         worker.counts().moves.fetch_add(1, Ordering::Relaxed);
-        permit.keep();
         Self { worker: Rc::clone(worker), record }
     }
 
     /// Gives up the slot of a connection that stays open.
-    pub(super) fn leave(self) -> (Arc<ConnectionRecord>, ConnectionPermit) {
+    pub(super) fn leave(self) -> Arc<ConnectionRecord> {
         self.worker.connections().list().remove(&self.record);
-        (Arc::clone(&self.record), ConnectionPermit::reclaim(&self.worker.registry))
+        Arc::clone(&self.record)
     }
 
     /// Whether this many bytes are too few to be counted, and nothing is counted now either.
@@ -298,7 +294,7 @@ impl Drop for ConnectionSlot {
         if has_closed {
             let registry = &self.worker.registry;
             registry.notify(&ConnectionEvent::Closed(&self.record, self.record.reason()));
-            registry.release_permit();
+            self.record.permit.release();
         }
     }
 }
@@ -311,7 +307,7 @@ mod tests {
     /// A client's next request must not seem to have waited while its last one was answered.
     #[tokio::test]
     async fn connections_found_later_have_waited_for_less_time() {
-        let registry = ConnectionRegistry::new(1);
+        let registry = ConnectionRegistry::new(1, Arc::default());
         let load = LoadWatch::new(0, None);
         let worker = WorkerState::new(0, registry, &Budget::new(0), Arc::default(), load);
         let found_ready = || {

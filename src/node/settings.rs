@@ -46,6 +46,8 @@ pub struct Settings {
     pub flash: Option<FlashConfig>,
     /// The most connections at a time.
     pub connections_max: usize,
+    /// The most connections of proxies and of the Rust client, in addition to those.
+    pub proxy_connections_max: usize,
     /// The number of worker threads.
     pub threads: usize,
     /// The size of the largest item, in bytes.
@@ -134,6 +136,8 @@ impl Default for Settings {
             memory_bytes: 64 << 20,
             flash: None,
             connections_max: 1024,
+            // Enough for the 4,096 proxies that `status` can list.
+            proxy_connections_max: 16_384,
             threads: 4,
             item_bytes_max: 1 << 20,
             verbosity: 0,

@@ -126,6 +126,7 @@ impl Proxy {
             workers: threads,
             shuffle_period: None,
             connections_max,
+            proxy_connections_max: 0,
             over_limit: OverLimit::Refuse,
             buffers_bytes: BUFFERS_BYTES,
             timeouts: ClientTimeouts::default(),

@@ -55,7 +55,7 @@ pub(crate) struct ServeArgs {
     #[arg(short, long, value_name = "COUNT")]
     pub(super) threads: Option<usize>,
 
-    /// Maximum number of client connections
+    /// Maximum number of client connections, not counting those of proxies
     #[arg(short = 'c', long, alias = "conn-limit", value_name = "COUNT", default_value_t = 1024)]
     pub(super) connections: usize,
 

@@ -85,6 +85,11 @@ pub(crate) fn run(
     let ServePlan { mut config, admin, no_peers, secret_file, warnings, remarks } =
         ServePlan::new(args)?;
     let unlimited = process::allow_connections(&mut config.settings.connections_max);
+    let settings = &mut config.settings;
+    settings.proxy_connections_max = process::allow_further_connections(
+        settings.connections_max,
+        settings.proxy_connections_max,
+    );
     if let Some(user) = &args.user {
         process::become_user(user)?;
     }

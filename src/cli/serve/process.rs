@@ -76,6 +76,14 @@ pub(crate) fn allow_connections(connections: &mut usize) -> Result<(), String> {
     ))
 }
 
+/// Raises the limit of open files for `wanted` connections beyond those that are `allowed` already, and returns
+/// how many fit. It is no reason for a warning if they don't, because proxies then share `-c` with the clients.
+pub(super) fn allow_further_connections(allowed: usize, wanted: usize) -> usize {
+    let taken = allowed as u64 + DESCRIPTORS_OWN;
+    let raised = raise_open_files_limit(taken.saturating_add(wanted as u64));
+    raised.map_or_else(|files| files.saturating_sub(taken) as usize, |()| wanted)
+}
+
 /// The node's own reserve is generous, so clients get half of a very low limit.
 fn connections_within(descriptors: u64) -> usize {
     descriptors.saturating_sub(DESCRIPTORS_OWN).max(descriptors / 2) as usize

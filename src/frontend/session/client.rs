@@ -69,6 +69,13 @@ impl<'a> ClientContext<'a> {
         self.connection.map_or(&ClientAddress::Unix, |connection| &connection.peer)
     }
 
+    /// Has the connection count against the limit for proxies, and no longer against `-c`.
+    pub(super) fn count_as_proxy(self) {
+        if let Some(connection) = self.connection {
+            connection.count_as_proxy();
+        }
+    }
+
     /// The port or socket that the client has connected to, as `stats conns` names it.
     pub(super) fn listener(self) -> &'a str {
         self.connection.map_or("", |connection| &connection.listener)

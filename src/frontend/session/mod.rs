@@ -94,6 +94,9 @@ enum Lateness {
 /// A client that hangs up sooner than this has not timed out, but wants no reply.
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
+/// How the connections of a proxy begin: with a login if it has one, and then with one of the other two.
+const PROXY_GREETINGS: [&[u8]; 3] = [b"set auth 0 -1 ", b"stats ring seed\r\n", b"multiplex "];
+
 /// A request that takes more than one step.
 #[derive(Debug)]
 enum Unfinished<M = Box<MuxSession>> {
@@ -172,6 +175,10 @@ impl ConnectionHandler for Session {
         let seed = self.thread.worker.router().seed();
         let request = ItemRequest::parse(self.input.protocol(), input, seed)?;
         Some(request.head_len + request.body_len())
+    }
+
+    fn may_be_proxy(&self, input: &[u8]) -> bool {
+        PROXY_GREETINGS.iter().any(|greeting| input.iter().zip(*greeting).all(|(a, b)| a == b))
     }
 
     fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
@@ -613,6 +620,7 @@ impl InputState {
                 Step::Done(used)
             }
             Sequel::Multiplex => {
+                client.count_as_proxy();
                 let mux = Box::new(MuxSession::new(client, out));
                 self.unfinished = Some(Box::new(Unfinished::Mux(mux)));
                 Step::FlushReplies(used)

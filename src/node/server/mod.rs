@@ -631,6 +631,7 @@ fn clients_config(config: &ServerConfig) -> ClientsConfig {
         workers: settings.threads.max(1),
         shuffle_period: config.shuffle_period,
         connections_max: settings.connections_max,
+        proxy_connections_max: settings.proxy_connections_max,
         over_limit: config.over_limit,
         buffers_bytes: config.buffers_bytes.unwrap_or(default_bytes),
         timeouts: ClientTimeouts { idle_s: settings.idle_timeout_s, ..config.timeouts },

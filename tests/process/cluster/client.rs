@@ -280,7 +280,8 @@ fn single_nodes_share_the_keys() {
         assert_eq!(items.iter().sum::<usize>(), 200);
         assert!(items.iter().all(|&items| items > 50), "{items:?}");
         wait_until("all connections are shared", || {
-            servers[0].count("stats", "curr_connections") < 5
+            let lines = servers[0].connect().lines("stats conns\r\n");
+            lines.iter().filter(|line| line.contains(":listen_addr ")).count() < 5
         });
         Ok(())
     });

@@ -3,6 +3,8 @@
 use super::{STORED, get, hit, keys, send_each, set, store_all};
 use crate::support::cluster::Cluster;
 use crate::support::connection::{Connection, binary_request};
+use crate::support::folder::Folder;
+use crate::support::node::Node;
 use crate::support::proxy::Proxy;
 use crate::support::wait::wait_until;
 use std::io::{ErrorKind, Write};
@@ -124,4 +126,29 @@ fn a_watch_ends_when_its_client_hangs_up() {
     proxy.connect().ask("watch evictions\r\n", "OK\r\n");
     let mut client = proxy.connect();
     wait_until("the watcher is gone", || client.count("stats", "curr_connections") == 1);
+}
+
+#[test]
+fn a_node_that_is_full_of_clients_admits_proxies() {
+    let folder = Folder::new();
+    let users = folder.write("users", "ann:word\n");
+    let login =
+        format!("--user ann --password-file {}", folder.write("password", "word").display());
+    let node = Node::builder().peer_listen("127.0.0.1:0").secret_file(folder.secret_file());
+    let node = node.threads(1).auth_file(users).flags("-c 1").start();
+    let mut client = node.connect();
+    client.ask(&set("auth", "ann word"), STORED);
+
+    let proxies = [(); 3].map(|()| Proxy::builder(node.address()).flags(&login).start());
+    for proxy in &proxies {
+        let requests = set("large", &"v".repeat(20_000)) + "flush_all\r\n";
+        proxy.connect().ask(&requests, "STORED\r\nOK\r\n");
+    }
+    let counts = ["curr_connections", "rejected_connections"];
+    assert_eq!(counts.map(|name| client.count("stats", name)), [1, 0]);
+
+    let mut other = node.connect();
+    other.ask("set auth 0 -1 8\r\nann word\r\n", STORED);
+    other.send(get("large"));
+    assert_eq!(other.rest(), "ERROR Too many open connections\r\n");
 }

@@ -45,7 +45,10 @@ fn connections_are_counted_and_listed() {
     assert!(lines.iter().any(|line| line.ends_with(&listens)), "{lines:?}");
     let mut three = node.connect();
     three.ask("version\r\n", "VERSION ");
-    assert_eq!(node.connect().rest(), "ERROR Too many open connections\r\n");
+    assert_eq!(
+        node.connect().finish("version\r\n").unwrap(),
+        "ERROR Too many open connections\r\n"
+    );
     let lines = one.lines("stats\r\n");
     for line in [
         "STAT curr_connections 3",
@@ -83,4 +86,15 @@ fn watchers_receive_events() {
         let line = watcher.line();
         assert!(line.contains("type=item_get key=missing status=not_found"), "{line}");
     }
+}
+
+/// It could be a proxy, so it gets a moment to say so.
+#[test]
+#[ignore = "full suite"]
+fn a_silent_connection_above_the_limit_is_refused_too() {
+    let node = Node::builder().flags("-c 1").start();
+    let mut first = node.connect();
+    first.ask("mn\r\n", "MN\r\n");
+    assert_eq!(node.connect().rest(), "ERROR Too many open connections\r\n");
+    assert_eq!(first.count("stats", "rejected_connections"), 1);
 }

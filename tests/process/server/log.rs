@@ -18,7 +18,8 @@ fn dropped_clients_are_logged_at_v() {
     let mut two = node.connect();
     two.ask("version\r\n", "VERSION ");
     let peer = two.local_address();
-    let three = node.connect();
+    let mut three = node.connect();
+    three.send("version\r\n");
     let refused = three.local_address();
     assert_eq!(three.rest(), "ERROR Too many open connections\r\n");
     node.wait_for_log(&format!("client tcp:{refused} refused: 2 connections are open"));

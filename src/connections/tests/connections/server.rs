@@ -25,6 +25,7 @@ pub(crate) fn config() -> ClientsConfig {
         workers: 2,
         shuffle_period: None,
         connections_max: 1000,
+        proxy_connections_max: 0,
         over_limit: OverLimit::Refuse,
         buffers_bytes: 64 << 20,
         timeouts: ClientTimeouts::default(),

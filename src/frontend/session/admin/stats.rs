@@ -13,6 +13,10 @@ use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
 use ringcached_protocol::memcache::text::{Refusal, reply};
 
 pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
+    // This is also how the connection begins on which a proxy reads the ring.
+    if args.eq([&b"ring"[..], b"seed"]) {
+        client.count_as_proxy();
+    }
     let topic = args.next();
     let text: &[u8] = match topic {
         Some(b"reset") => {

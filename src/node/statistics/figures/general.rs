@@ -88,7 +88,11 @@ fn connections(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeR
     out.figure(connections.current)
         .stat("curr_connections")
         .json(&mut json.connections)
-        .gauge("ringcached_connections", "Open client connections");
+        .gauge("ringcached_connections", "Open client connections that count against -c");
+    out.figure(connections.proxies).gauge(
+        "ringcached_connections_from_proxies",
+        "Open connections of proxies and of the Rust client, which have a limit of their own",
+    );
     out.figure(connections.total)
         .stat("total_connections")
         .counter("ringcached_connections_accepted_total", "Accepted client connections");

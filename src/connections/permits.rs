@@ -1,0 +1,169 @@
+//! Limits the number of connections.
+//!
+//! Each proxy keeps two or three connections to every node, so a few hundred sidecars would use up the limit
+//! that is meant for clients. A connection therefore moves to a second pool once its handler has recognised a
+//! proxy.
+//!
+//! That takes a TLS handshake, a login and a request, so a full node cannot tell whom it is about to refuse. It
+//! lets a few connections in *on trial*, and refuses them as soon as they turn out to be ordinary clients.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
+
+/// The connections that may be on trial at a time. A trial takes a few round trips, and may cost a handshake.
+const TRIALS_MAX: usize = 64;
+
+/// In place of a pool, for a permit that no longer counts.
+const RELEASED: u8 = u8::MAX;
+
+/// A connection on trial is refused if it is silent for longer than this.
+pub(super) const TRIAL_S: u32 = 1;
+
+/// memcached's reply to a connection above the limit.
+pub(super) const TOO_MANY: &[u8] = b"ERROR Too many open connections\r\n";
+
+/// The limit that a connection counts against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PermitPool {
+    Clients,
+    Proxies,
+    Trials,
+}
+
+/// The permits of all connections of a server.
+#[derive(Debug, Default)]
+pub(super) struct Permits {
+    /// By pool.
+    limits: [usize; 3],
+    taken: [AtomicUsize; 3],
+    /// The connections that were ever let in, other than on trial.
+    admitted: AtomicU64,
+    refused: AtomicU64,
+}
+
+/// The permit of one connection, released on drop.
+#[derive(Debug)]
+pub(super) struct ConnectionPermit {
+    permits: Arc<Permits>,
+    pool: AtomicU8,
+}
+
+impl Permits {
+    /// The trials are a part of `proxies_max`, so that the two numbers bound the file descriptors.
+    pub(super) fn new(clients_max: usize, proxies_max: usize) -> Arc<Self> {
+        let trials_max = TRIALS_MAX.min(proxies_max / 2);
+        Arc::new(Self {
+            limits: [clients_max, proxies_max - trials_max, trials_max],
+            ..Self::default()
+        })
+    }
+
+    /// A permit for a new connection, which may be on trial. None if it has to be refused.
+    pub(super) fn acquire(self: &Arc<Self>) -> Option<ConnectionPermit> {
+        let pool =
+            [PermitPool::Clients, PermitPool::Trials].into_iter().find(|&pool| self.take(pool));
+        match pool {
+            Some(PermitPool::Clients) => _ = self.admitted.fetch_add(1, Relaxed),
+            Some(_) => {}
+            None => self.count_refusal(),
+        }
+        Some(ConnectionPermit { permits: Arc::clone(self), pool: AtomicU8::new(pool? as u8) })
+    }
+
+    fn take(&self, pool: PermitPool) -> bool {
+        let more = |taken| (taken < self.limits[pool as usize]).then_some(taken + 1);
+        self.taken[pool as usize].fetch_update(Relaxed, Relaxed, more).is_ok()
+    }
+
+    fn count_refusal(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
+    /// Whether there is no permit left for an ordinary client.
+    pub(super) fn is_full(&self) -> bool {
+        self.clients() >= self.limits[PermitPool::Clients as usize]
+    }
+
+    pub(super) fn clients(&self) -> usize {
+        self.taken[PermitPool::Clients as usize].load(Relaxed)
+    }
+
+    pub(super) fn proxies(&self) -> usize {
+        self.taken[PermitPool::Proxies as usize].load(Relaxed)
+    }
+
+    pub(super) fn admitted(&self) -> u64 {
+        self.admitted.load(Relaxed)
+    }
+
+    pub(super) fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+}
+
+impl ConnectionPermit {
+    #[inline]
+    fn is_of(&self, pool: PermitPool) -> bool {
+        self.pool.load(Relaxed) == pool as u8
+    }
+
+    #[inline]
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.is_of(PermitPool::Trials)
+    }
+
+    /// Exchanges the permit for one of a proxy, if any is left. Only the connection's own worker calls this.
+    pub(super) fn exchange_for_proxy(&self) {
+        if !self.is_of(PermitPool::Proxies) && self.permits.take(PermitPool::Proxies) {
+            self.permits.admitted.fetch_add(self.is_on_trial().into(), Relaxed);
+            self.release();
+            self.pool.store(PermitPool::Proxies as u8, Relaxed);
+        }
+    }
+
+    /// Counts the connection as refused, at the end of its trial.
+    pub(super) fn count_refusal(&self) {
+        self.permits.count_refusal();
+    }
+
+    /// Moves the permit to a new value. This one no longer counts.
+    pub(super) fn transfer(&self) -> Self {
+        Self { permits: Arc::clone(&self.permits), pool: self.pool.swap(RELEASED, Relaxed).into() }
+    }
+
+    pub(super) fn release(&self) {
+        if let Some(taken) = self.permits.taken.get(usize::from(self.pool.swap(RELEASED, Relaxed)))
+        {
+            taken.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_pool_has_its_own_limit() {
+        let permits = Permits::new(1, 2);
+        let [client, proxy] = [(); 2].map(|()| permits.acquire().unwrap());
+        assert!(!client.is_on_trial() && proxy.is_on_trial() && permits.acquire().is_none());
+
+        proxy.exchange_for_proxy();
+        client.exchange_for_proxy();
+        assert_eq!([permits.clients(), permits.proxies()], [1, 1]);
+        assert!(!proxy.is_on_trial() && permits.acquire().unwrap().is_on_trial());
+
+        drop(proxy);
+        client.exchange_for_proxy();
+        assert_eq!([permits.clients(), permits.proxies()], [0, 1]);
+        assert_eq!([permits.admitted(), permits.refused()], [2, 1]);
+    }
+}
