@@ -6,10 +6,12 @@
 
 mod lineage;
 mod log;
+mod retries;
 
 use crossbeam_utils::CachePadded;
 use lineage::{WriteFate, trace};
 use log::ReceiptLog;
+use retries::RetryTimes;
 use ringcached_protocol::item::{Op, Outcome, StoreMode, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Precedent;
@@ -24,11 +26,10 @@ use std::sync::{Mutex, MutexGuard};
 pub struct Receipts {
     me: NodeId,
     shards: [CachePadded<Mutex<ReceiptLog>>; SHARDS],
-    /// Before this time, keys that this node has now may have been written without it. Like the next
-    /// one, it is by the clock of versions, in Unix milliseconds.
+    /// Before this time, keys that this node has now may have been written without it. It is by the
+    /// clock of versions, in Unix milliseconds.
     unbroken_since_ms: AtomicU64,
-    /// No write that was first sent after this time has been retried here.
-    retried_until_ms: AtomicU64,
+    retries: RetryTimes,
 }
 
 /// Enough for workers to meet rarely, and few enough for a hot key to have a long history.
@@ -79,7 +80,7 @@ impl Receipts {
             me,
             shards: Default::default(),
             unbroken_since_ms: AtomicU64::new(started.unix_ms()),
-            retried_until_ms: AtomicU64::new(0),
+            retries: RetryTimes::new(),
         }
     }
 
@@ -112,7 +113,7 @@ impl Receipts {
         match tag.attempt {
             // If this is the original of a retry, nobody listens. Any other sender tries again.
             WriteAttempt::First { sent_ms } | WriteAttempt::Relayed { sent_ms }
-                if sent_ms <= self.retried_until_ms.load(Ordering::Relaxed) =>
+                if self.retries.may_include(key, sent_ms) =>
             {
                 Decision::Refuse
             }
@@ -131,7 +132,7 @@ impl Receipts {
     ) -> Decision {
         let mut sent = Timestamp::default();
         if let WriteAttempt::Retry { first_sent_ms } = attempt {
-            self.retried_until_ms.fetch_max(first_sent_ms, Ordering::Relaxed);
+            self.retries.record(key, first_sent_ms);
             sent = Timestamp::from_unix_ms(first_sent_ms);
         }
         let receipts = self.shard(key).of_key(key);
