@@ -26,6 +26,7 @@ use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_telemetry::Clock;
 use ringcached_wire::{FRAME_PREFIX_BYTES, Frames, Invalidate, Message, NodeGeneration};
+use std::cell::{Cell, LazyCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -153,7 +154,9 @@ impl Node {
 }
 
 pub(crate) struct Up {
-    pub(crate) controller: Controller,
+    /// A standalone node gets its controller when another node contacts it, or when a test asks for it.
+    pub(crate) controller: LazyCell<Controller, Box<dyn FnOnce() -> Controller>>,
+    has_controller: Rc<Cell<bool>>,
     ticked_at_ms: u64,
     /// The work of the transfer thread.
     transfer: SlotTransfer,
@@ -161,9 +164,16 @@ pub(crate) struct Up {
     reporter: OutboxReporter,
     pub(crate) disk: Option<NodeDisk>,
     pub(crate) agent: Agent,
-    pub(crate) node: NodeParts,
+    pub(crate) node: Rc<NodeParts>,
     pub(crate) parts: Arc<ReplicationParts>,
     pub(crate) links: BTreeMap<usize, LinkEnd>,
+}
+
+impl Up {
+    /// Whether it serves without a controller, as a real node without flags does until it is joined.
+    pub(crate) fn is_standalone(&self) -> bool {
+        !self.has_controller.get()
+    }
 }
 
 /// One end of a link.
@@ -375,7 +385,8 @@ impl World {
         self.start_with(number, has_seeds, &Snapshot::default());
     }
 
-    /// Starts a node with the memory that it had before.
+    /// Starts a node with the memory that it had before. The only node of a world starts as a real
+    /// one without flags does: it serves at once, and is [standalone](Up::is_standalone).
     pub(crate) fn start_with(&mut self, number: usize, has_seeds: bool, snapshot: &Snapshot) {
         // Each process needs its own start time: that is its generation.
         while self.now_at(number).unix_ms() == self.nodes[number].generation {
@@ -409,28 +420,43 @@ impl World {
         let ring = Ring::new(&layout, &[info.ring_node()]).unwrap();
         let view = SharedView::new(ClusterView::settled(&ring));
         let settings = self.node_settings(layout);
-        store.replica().keep_tombstones();
-        let node = NodeParts::new(
+        let node = Rc::new(NodeParts::new(
             info.node,
             settings,
             store,
             view,
             self.clock_of(number),
             &NodeHost::in_cluster(),
-        );
+        ));
         let parts = Arc::clone(&node.replication);
         parts.removals.restore(snapshot.removals(), layout.seed);
         let reporter = self.start_relay(&node, snapshot);
-        let others = if has_seeds { self.nodes.len() } else { 0 };
+        let others = if has_seeds && !self.has_one_node() { self.nodes.len() } else { 0 };
         let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
         let config = self.controller_config(layout, &seeds, snapshot);
         let mut agent =
             Agent::new(self.gossip.clone(), info.clone(), self.random.word(), self.since_start());
         agent.set_seeds(&seeds, self.since_start());
-        let controller = node.controller(config, info, snapshot.epochs(), 0);
+        let has_controller = Rc::new(Cell::new(false));
+        let controller = LazyCell::new(Box::new({
+            let node = Rc::clone(&node);
+            let has_controller = Rc::clone(&has_controller);
+            let epochs = snapshot.epochs();
+            move || {
+                has_controller.set(true);
+                node.replication.store.replica().keep_tombstones();
+                node.controller(config, info, epochs, 0)
+            }
+        }) as Box<dyn FnOnce() -> Controller>);
+        if self.has_one_node() {
+            parts.journal.begin_unattended(parts.store.replica().slots());
+        } else {
+            LazyCell::force(&controller);
+        }
         let transfer = SlotTransfer::new(&parts, &node.worker(parts.threads.transfer()), None);
         self.nodes[number].up = Some(Up {
             controller,
+            has_controller,
             ticked_at_ms: self.now_ms(),
             transfer,
             remover: Remover::new(&node.worker(1)),
@@ -442,6 +468,10 @@ impl World {
             links: BTreeMap::new(),
         });
         self.process_effects(number);
+    }
+
+    fn has_one_node(&self) -> bool {
+        self.nodes.len() == 1
     }
 
     fn node_settings(&self, layout: Layout) -> Settings {
@@ -548,7 +578,8 @@ impl World {
             generation,
             client: "127.0.0.1:1".into(),
             zone: format!("zone-{}", number % self.zones).into(),
-            state: NodeState::Joining,
+            state: if self.has_one_node() { NodeState::Serving } else { NodeState::Joining },
+            serves_since: if self.has_one_node() { generation } else { 0 },
             ..NodeInfo::new(
                 id(number),
                 address(number),
@@ -641,6 +672,9 @@ impl World {
     pub(crate) fn is_settled(&self) -> bool {
         let regular_nodes = self.nodes[..self.regular_nodes].iter();
         let up: Vec<&Up> = regular_nodes.filter_map(|node| node.up.as_ref()).collect();
+        if matches!(up[..], [only] if only.is_standalone()) {
+            return true;
+        }
         let leaving =
             up.iter().filter(|node| node.controller.info().state == NodeState::Leaving).count();
         up.iter().all(|node| {
@@ -703,14 +737,16 @@ impl World {
             let Some(up) = &mut self.nodes[number].up else { continue };
             let is_its_turn =
                 (now_ms + number as u64).is_multiple_of(self.round_ms.unwrap_or(TICK_MS));
-            let is_due = Duration::from_millis(now_ms - up.ticked_at_ms)
-                >= TickPace::Asleep.period()
-                || is_its_turn && up.controller.pace() != TickPace::Asleep;
+            let is_due = !up.is_standalone()
+                && (Duration::from_millis(now_ms - up.ticked_at_ms) >= TickPace::Asleep.period()
+                    || is_its_turn && up.controller.pace() != TickPace::Asleep);
             if is_running && is_due {
                 up.ticked_at_ms = now_ms;
                 up.controller.handle_tick(now).unwrap();
             }
-            if is_running && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms))
+            if is_running
+                && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms))
+                && !up.is_standalone()
             {
                 up.controller.finish_events().unwrap();
             }
@@ -760,6 +796,7 @@ impl World {
             return self.schedule(self.now_ms() + 1, again);
         }
         let Some(up) = &mut self.nodes[to].up else { return };
+        LazyCell::force(&up.controller);
         if unix_ms + PACKET_AGE_MS_MAX < up.parts.cluster_clock.unix_ms() {
             // The packet is rejected as too old, and the answer tells its sender the time.
             up.agent.send_time(address(from));
@@ -963,6 +1000,9 @@ impl World {
         let since = self.since_start();
         loop {
             let Some(up) = &mut self.nodes[number].up else { return };
+            if up.is_standalone() {
+                return;
+            }
             while let Some(event) = up.agent.poll_event() {
                 up.controller.handle_event(&event, now).unwrap();
             }

@@ -220,3 +220,18 @@ fn nodes_that_were_stopped_one_at_a_time_come_back_with_all_items() {
         assert_eq!(answer.matches("HD").count(), 300, "seed {seed}");
     }
 }
+
+#[test]
+fn a_standalone_node_serves_at_once_and_keeps_its_items_when_it_is_joined() {
+    let is_standalone = |world: &World| world.nodes[0].up.as_ref().unwrap().is_standalone();
+    let mut world = World::new(1, &Plan { nodes: 1, ..Plan::DEFAULT });
+    assert_eq!(ask(&mut world, &mut Client::new(0), "set k 0 0 1\r\nv\r\n"), "STORED\r\n");
+    assert_eq!(world.now_ms(), 0);
+    wait_until_settled(&mut world, 1, "at the start");
+    assert!(is_standalone(&world));
+
+    world.add_node();
+    wait_until_settled(&mut world, 1, "after the join");
+    assert!(!is_standalone(&world));
+    assert_eq!(ask(&mut world, &mut Client::new(1), "get k\r\n"), "VALUE k 0 1\r\nv\r\nEND\r\n");
+}

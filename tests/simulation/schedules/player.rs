@@ -89,7 +89,7 @@ fn wait_for_withdrawn_nodes(world: &mut World, mut ended_ms: u64) -> u64 {
             .nodes
             .iter()
             .flat_map(|node| &node.up)
-            .any(|up| up.controller.info().fitness.is_withdrawn())
+            .any(|up| !up.is_standalone() && up.controller.info().fitness.is_withdrawn())
     {
         world.step();
         ended_ms = world.now_ms();
