@@ -66,7 +66,6 @@ pub fn store_and_view(nodes: &[NodeId]) -> (Store, SharedView) {
         flash: None,
     };
     let store = Store::new(&config, Timestamp::from_unix_ms(START_MS));
-    store.replica().keep_tombstones();
     (store, SharedView::new(ClusterView::settled(&ring)))
 }
 

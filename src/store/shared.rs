@@ -23,7 +23,7 @@ use ringcached_protocol::item::{
     COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
 use ringcached_ring::KeyHash;
-use ringcached_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use ringcached_sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -60,8 +60,6 @@ pub(crate) struct StoreShared {
     flushes: AtomicU64,
     /// Number of times that an item moved to another place, by stripe.
     moved: Box<[CachePadded<AtomicU64>]>,
-    /// Whether a delete leaves a tombstone.
-    tombstones: AtomicBool,
 }
 
 impl StoreShared {
@@ -94,7 +92,6 @@ impl StoreShared {
             floor: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
             moved: (0..stripes).map(|_| CachePadded::default()).collect(),
-            tombstones: AtomicBool::new(false),
         }
     }
 
@@ -152,14 +149,6 @@ impl StoreShared {
     #[inline(never)]
     pub(crate) fn count_miss(&self, hash: KeyHash, now: Timestamp) {
         self.misses.count_miss(hash, self.digests.slot(hash), now);
-    }
-
-    pub(crate) fn keep_tombstones(&self) {
-        self.tombstones.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn keeps_tombstones(&self) -> bool {
-        self.tombstones.load(Ordering::Relaxed)
     }
 
     /// The time used for the versions of writes: see
@@ -278,7 +267,7 @@ impl StoreShared {
         record.expiry().has_passed(now) || self.is_dropped(record)
     }
 
-    /// Whether a record has expired and is of no more use. In a cluster, an item that expires soon
+    /// Whether a record has expired and is of no more use. An item that expires soon
     /// after its write stays for a while, as a tombstone would: an older copy may still be in flight.
     #[inline]
     pub(crate) fn is_removable(&self, record: Record<'_>, now: Timestamp) -> bool {
@@ -290,8 +279,7 @@ impl StoreShared {
             has_just_arrived
                 || meta.version.unix_ms() + 2 * IN_FLIGHT_MS > self.version_time(now).unix_ms()
         };
-        record.expiry().has_passed(now) && !(self.keeps_tombstones() && is_young())
-            || self.is_dropped(record)
+        record.expiry().has_passed(now) && !is_young() || self.is_dropped(record)
     }
 
     /// Remembers the version of a record that is about to go without a trace.

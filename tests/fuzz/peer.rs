@@ -88,7 +88,6 @@ struct Peer {
 
 impl Peer {
     fn new(me: NodeId, store: Store) -> Self {
-        store.replica().keep_tombstones();
         let node = SmallNode::new(me, Settings::default(), store, &NodeHost::in_cluster());
         node.add_remote();
         let parts = &node.parts.replication;

@@ -215,7 +215,6 @@ impl Node {
             .with_wall_ms(move || wall_clock().unix_ms())
             .with_elapsed(move || now().since(START));
         let store = Store::new(&config, START);
-        store.replica().keep_tombstones();
         let wiring =
             NodeParts::new(info.node, settings, store, view, clock, &NodeHost::in_cluster());
         let parts = Arc::clone(&wiring.replication);

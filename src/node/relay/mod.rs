@@ -9,7 +9,6 @@ use crate::wiring::NodeParts;
 use reporter::OutboxReporter;
 use ringcached_remotes::{Remotes, RemotesConfig};
 use ringcached_replication::ClusterClock;
-use ringcached_store::Store;
 use ringcached_sync::Locked;
 use sender::SenderHandles;
 use std::fmt;
@@ -34,7 +33,6 @@ const LAST_DELIVERY: Duration = Duration::from_secs(1);
 pub struct Relay {
     reporter: OutboxReporter,
     for_senders: SenderHandles,
-    store: Arc<Store>,
     remotes: Arc<Remotes>,
     cluster_clock: ClusterClock,
     shutdown: Arc<Shutdown>,
@@ -45,7 +43,6 @@ pub struct Relay {
 impl Relay {
     pub(crate) fn new(node: &NodeParts) -> Self {
         Self {
-            store: Arc::clone(&node.replication.store),
             remotes: Arc::clone(&node.replication.remotes),
             cluster_clock: node.replication.cluster_clock.clone(),
             shutdown: Arc::clone(&node.shutdown),
@@ -65,8 +62,6 @@ impl Relay {
             *thread = Some(self.start()?);
         }
         if let Some((changes, _)) = &*thread {
-            // A delete has to leave a trace, or a lookup could undo it.
-            self.store.replica().keep_tombstones();
             self.remotes.configure(config, self.cluster_clock.now());
             changes.send_replace(());
         }

@@ -80,8 +80,14 @@ pub(super) fn write(
                 && let Some(found) = exporter.export(slot, found).whole()
             {
                 let mut meta = found.meta();
+                // An item that has just expired is only kept for its version, as a tombstone is.
+                let is_gone = found.is_tombstone() || meta.expiry.has_passed(now);
                 meta.expiry = meta.expiry.by_other_clock(now, by_wall);
-                outcome = writing.item(key, meta, found);
+                outcome = if is_gone {
+                    writing.tombstone(key, meta)
+                } else {
+                    writing.item(key, meta, found)
+                };
             }
         });
         outcome?;
@@ -146,9 +152,8 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
     }
 
     fn item(&mut self, key: Key<'_>, meta: Meta, found: &StoredItem<'_>) -> io::Result<()> {
-        let is_item = !found.is_tombstone();
-        let head = ItemHead { key, meta, value_len: is_item.then(|| found.value_len()) };
-        self.written.items += u64::from(is_item);
+        let head = ItemHead { key, meta, value_len: Some(found.value_len()) };
+        self.written.items += 1;
         if let Some(value) = found.large_value() {
             // The value gets a chunk of its own and is not copied, because it may be a large part
             // of the memory.
@@ -163,6 +168,15 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
             head.append(&mut self.body);
             found.append_value(&mut self.body);
         }
+        self.end_item()
+    }
+
+    fn tombstone(&mut self, key: Key<'_>, meta: Meta) -> io::Result<()> {
+        ItemHead { key, meta, value_len: None }.append(&mut self.body);
+        self.end_item()
+    }
+
+    fn end_item(&mut self) -> io::Result<()> {
         self.items += 1;
         if self.body.len() >= WARM_CHUNK_BYTES { self.end_chunk() } else { Ok(()) }
     }

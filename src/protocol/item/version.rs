@@ -2,7 +2,7 @@
 
 use super::Timestamp;
 
-/// Milliseconds that a flush in a cluster reaches into the future, so that it covers earlier writes
+/// Milliseconds that a flush reaches into the future, so that it covers earlier writes
 /// of a node whose clock is ahead.
 pub const FLUSH_AHEAD_MS: u64 = 1000;
 

@@ -103,7 +103,7 @@ impl<'a> Executor<'a> {
         self.loaded?.load_of(key.hash)
     }
 
-    /// The ID under which the last request has written, if it has copies.
+    /// The ID under which the last request has written, if it has changed anything.
     #[inline]
     #[must_use]
     pub fn last_write(&self) -> WriteId {
@@ -488,14 +488,15 @@ impl<'a> Executor<'a> {
             placed.is_some() || self.worker.router.view(ClusterView::is_alone),
             "a key that is not placed gets no copies"
         );
-        let is_alone = placed.is_none() || self.worker.router.view(ClusterView::is_alone);
+        // The only node has nobody to send copies to, and no witness to wait for.
+        let placed = if self.worker.router.view(ClusterView::is_alone) { None } else { placed };
         let mut has_changed = false;
         let mut is_missing = false;
         let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
         let worker = self.worker;
         let tag = self.tagged.map(|(tag, _)| tag);
         let is_repeated = tag.is_some_and(|tag| !tag.attempt.is_first());
-        let exporter = if !is_alone && (is_repeated || op.builds_on_old_value()) {
+        let exporter = if is_repeated || op.builds_on_old_value() {
             worker.trust.exporter()
         } else {
             Exporter::of_new_values()
@@ -503,9 +504,7 @@ impl<'a> Executor<'a> {
         let decided = Cell::new(Decision::Execute);
         let old_version = Cell::new(Version::ZERO);
         let veto = |precedent: Precedent<'_>| {
-            if !is_alone {
-                old_version.set(worker.receipts.replaced(precedent));
-            }
+            old_version.set(worker.receipts.replaced(precedent));
             decided.set(worker.receipts.decide(key.hash, tag?, op, precedent));
             decided.get().veto()
         };
@@ -523,18 +522,18 @@ impl<'a> Executor<'a> {
                     }
                     _ => None,
                 };
-                if !is_alone && let Some(placed) = placed {
+                let receipts =
+                    &self.issue_receipt(key.hash, decision, old_version.get(), outcome, item);
+                if let Some(placed) = placed {
                     let makes_version = has_changed && !matches!(op, Op::Get(_) | Op::Touch(_));
                     let write = CopiedWrite { key: key.hash, makes_version, queued };
-                    let receipts =
-                        &self.issue_receipt(key.hash, decision, old_version.get(), outcome, item);
                     let copies = worker.copies_of(key.key, item);
                     let item = exporter.export(worker.store.replica().slot(key.hash), item);
                     let written = WrittenItem { key: key.key, item, write, receipts, copies };
                     self.replicate(placed, &written);
                 }
             }
-            // A tombstone is for the other owners. The client sees that there is no item.
+            // A tombstone is for the other owners and for retries. The client sees that there is no item.
             let item = item.filter(|item| !item.is_tombstone());
             is_missing = item.is_none();
             visit(outcome, item)
@@ -544,7 +543,7 @@ impl<'a> Executor<'a> {
         }
         if has_changed || is_missing || decided.get().needs_copies() {
             // No copy is going to replace these values.
-            if is_alone {
+            if placed.is_none() {
                 self.worker.replicator.journal_alone(key.hash);
             } else {
                 self.invalidate_mirrors(key.hash);

@@ -143,12 +143,6 @@ impl<'a> StoreReplica<'a> {
         shared.memory.is_nearly_full() && !shared.flash.as_ref().is_some_and(has_room)
     }
 
-    /// From now on each delete leaves a tombstone, and so does each other change that finds no item.
-    /// The tombstone removes the copies of the other owners.
-    pub fn keep_tombstones(self) {
-        self.store.shared.keep_tombstones();
-    }
-
     /// Learns that all nodes with a copy of these slots have failed. For ten minutes, a miss in one
     /// of them counts as [lost](crate::MissCounts::lost) unless another reason is known.
     pub fn mark_slots_lost(self, slots: impl Iterator<Item = u32>, now: Timestamp) {

@@ -132,16 +132,15 @@ impl Stripe {
         }
         let ruling = vetoed.map_or_else(|| decide(op, old, request.now), Ruling::leave);
         match ruling.effect {
-            Effect::Leave | Effect::Remove
-                if shared.keeps_tombstones()
-                    && (ruling.effect == Effect::Remove
-                        || present.is_none() && op.changes_item()) =>
-            {
+            Effect::Leave if present.is_some() || !op.changes_item() => {
+                show(shared, present.as_ref(), request, op, ruling.outcome, visit)
+            }
+            Effect::Leave | Effect::Remove => {
                 if op.is_read() {
                     shared.count_miss(request.key.hash, request.now);
                 }
-                // The client now believes that nothing is cached, but another owner may still have
-                // an item that was evicted here.
+                // The client now believes that nothing is cached. But another owner may still have
+                // an item that was evicted here, and a retry may bring an earlier write again.
                 let version = self.clock.next_version(shared.version_time(request.now), |least| {
                     shared.grant_counts(least)
                 });
@@ -151,14 +150,6 @@ impl Stripe {
                     }
                     None => visit(Outcome::NoRoom, None),
                 }
-            }
-            Effect::Leave => show(shared, present.as_ref(), request, op, ruling.outcome, visit),
-            Effect::Remove => {
-                if let Some(present) = present {
-                    shared.misses.remember_removal(request.key.hash, MissReason::Absent);
-                    self.log.remove(shared, request.key.hash, present.place);
-                }
-                visit(ruling.outcome, None)
             }
             Effect::Amend { expiry, recache } => {
                 let present = present
@@ -202,7 +193,7 @@ impl Stripe {
             let namespace = retention.namespace_of(request.key.key, old.flags);
             expiry = retention.limit_expiry(namespace, expiry, request.now);
         }
-        if shared.keeps_tombstones() && expiry.is_before(old.expiry) {
+        if expiry.is_before(old.expiry) {
             self.shorten_life(shared, request, &present, expiry, recache)
         } else {
             self.amend(shared, request, Some(present), expiry, recache)
@@ -369,11 +360,8 @@ impl Stripe {
         }
         let time = shared.version_time(request.now);
         let version = self.clock.next_version(time, |least| shared.grant_counts(least));
-        let age_ms = if shared.keeps_tombstones() {
-            value_age_ms(version, op.inherited_creation(present.map(|old| &old.old.meta)), time)
-        } else {
-            0
-        };
+        let inherited = op.inherited_creation(present.map(|old| &old.old.meta));
+        let age_ms = value_age_ms(version, inherited, time);
         let namespace = self.log.retention().namespace_of(request.key.key, draft.flags);
         let expiry = self.log.retention().limit_expiry(namespace, draft.expiry, request.now);
         let item = |value| PreparedItem { draft, value, expiry, version, age_ms, namespace };

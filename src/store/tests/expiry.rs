@@ -44,13 +44,13 @@ fn a_first_expiry_keeps_the_token_that_the_client_chose() {
 fn touch_changes_the_expiry() {
     let mut cache = TestCache::new(8 << 20);
     cache.set(b"k", b"value");
-    let version = cache.version(b"k");
+    let version = cache.version(b"k").map(|version| Version(version).successor().0);
     let touched = |outcome| matches!(outcome, Outcome::Found { won: false, lost: false });
     // The record has no room for an expiry yet, as the item had none.
     for seconds in [5, 20] {
         assert!(touched(cache.apply(b"k", &Op::Touch(Expiry::after(seconds, NOW)))));
         assert_eq!(cache.get(b"k").unwrap(), b"value");
-        assert_eq!(cache.version(b"k"), version, "a touch keeps the version");
+        assert_eq!(cache.version(b"k"), version, "only an earlier expiry takes a new version");
     }
     cache.now = later(19);
     assert!(touched(cache.apply(b"k", &Op::Touch(Expiry::Never))));
@@ -160,8 +160,6 @@ fn flush_removes_remote_writes_since_the_previous_flush() {
     for behind_ms in [0, 5, 3_600_000] {
         let [one, other] = [0, 1].map(|_| TestCache::new(8 << 20));
         let now = Timestamp::from_unix_ms(one.now.unix_ms() - behind_ms);
-        one.store.replica().keep_tombstones();
-        other.store.replica().keep_tombstones();
         let flush =
             |now| other.store.flushes().raise_floor(one.store.flushes().flush(now, now).unwrap());
         flush(other.now);

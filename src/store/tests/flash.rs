@@ -334,7 +334,12 @@ fn threads_that_race_with_the_disk_never_see_a_wrong_byte() {
                     rig.cache.set(key.bytes(), &value_of(number, random.next(), len));
                 }
                 3 if seed == 0 => _ = rig.cache.apply(key.bytes(), &delete()),
-                3 => _ = rig.cache.apply(key.bytes(), &Op::Touch(Expiry::after(1000, NOW))),
+                3 if seed == 1 => _ = rig.cache.apply(key.bytes(), &Op::Touch(Expiry::Never)),
+                3 => {
+                    // An earlier expiry rewrites the item, so it needs the value.
+                    let Ok(_pinned) = rig.flash().pin(key, NOW, load.as_ref()) else { continue };
+                    rig.cache.apply(key.bytes(), &Op::Touch(Expiry::after(1000, NOW)));
+                }
                 4 => load.iter().for_each(|load| rig.flash().count_read(load, NOW)),
                 _ => {
                     let Ok(_pinned) = rig.flash().pin(key, NOW, load.as_ref()) else { continue };

@@ -58,7 +58,7 @@ fn a_full_walk_finds_items_moved_by_compaction() {
 }
 
 #[test]
-fn a_full_walk_of_an_idle_store_visits_each_item_once() {
+fn a_full_walk_of_an_idle_store_visits_each_item_and_tombstone_once() {
     let cache = TestCache::new(64 << 20);
     for number in 0..ITEMS {
         cache.set(&stable_key(number), &[b's'; 80]);
@@ -67,7 +67,8 @@ fn a_full_walk_of_an_idle_store_visits_each_item_once() {
     let mut shown = Vec::new();
     let mut walk = FullWalk::default();
     let mut calls = 0;
-    while cache.store.walk_all(&mut walk, cache.now, |key, _| {
+    while cache.store.walk_all(&mut walk, cache.now, |key, found| {
+        assert_eq!(found.is_tombstone(), key.bytes() == stable_key(7));
         shown.push(KeyHash::new(SEED, key.bytes()));
         shown.len() % 100 > 0
     }) {
@@ -77,5 +78,5 @@ fn a_full_walk_of_an_idle_store_visits_each_item_once() {
     let all = shown.len();
     shown.sort_unstable_by_key(|hash| hash.0);
     shown.dedup();
-    assert_eq!((all, shown.len()), (ITEMS as usize - 1, ITEMS as usize - 1));
+    assert_eq!((all, shown.len()), (ITEMS as usize, ITEMS as usize));
 }

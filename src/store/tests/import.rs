@@ -18,9 +18,7 @@ const SET: Op<'_> = Op::Store(StoreOp {
 });
 
 fn new_store() -> Store {
-    let store = Store::new(&config(8 << 20), NOW);
-    store.replica().keep_tombstones();
-    store
+    Store::new(&config(8 << 20), NOW)
 }
 
 fn hashed(key: &str) -> HashedKey<'_> {

@@ -152,16 +152,7 @@ fn a_small_working_set_uses_little_memory() {
 
 #[test]
 fn a_full_store_refuses_writes_if_eviction_is_off() {
-    assert_refuses_until_items_are_deleted(&TestCache::with(&StoreConfig {
-        evicts: false,
-        ..config(8 << 20)
-    }));
-    let with_tombstones = TestCache::with(&StoreConfig { evicts: false, ..config(8 << 20) });
-    with_tombstones.store.replica().keep_tombstones();
-    assert_refuses_until_items_are_deleted(&with_tombstones);
-}
-
-fn assert_refuses_until_items_are_deleted(cache: &TestCache) {
+    let cache = TestCache::with(&StoreConfig { evicts: false, ..config(8 << 20) });
     let mut number = 0;
     while cache.set(&key(number), &value_of(number, 0, 500)) == Outcome::Stored {
         number += 1;
@@ -423,7 +414,6 @@ fn a_small_working_set_with_changing_sizes_uses_little_memory() {
 fn tombstones_evict_no_items() {
     for evicts in [true, false] {
         let cache = TestCache::with(&StoreConfig { evicts, ..config(MEMORY) });
-        cache.store.replica().keep_tombstones();
         let items = 30_000;
         for number in 0..items {
             cache.set(&key(number), &value_of(number, 0, 200));

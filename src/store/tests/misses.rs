@@ -134,19 +134,13 @@ fn evicted_keys_are_distinguished_from_absent_keys() {
 /// Misses after a delete are intended, whatever happened to the key before.
 #[test]
 fn deleted_keys_are_absent() {
-    for tombstones in [false, true] {
-        let mut cache = TestCache::new(64 << 20);
-        if tombstones {
-            cache.store.replica().keep_tombstones();
-        }
-        set_all(&cache, &expiring(b"v", Expiry::after(10, NOW)));
-        cache.now = later(11);
-        assert_miss_reason(misses_from_get(&cache), 1);
-        set_all(&cache, &store(StoreMode::Set, b"v"));
-        (0..KEYS)
-            .for_each(|number| assert_eq!(cache.apply(&key(number), &delete()), Outcome::Deleted));
-        assert_miss_reason(misses_from_get(&cache), 0);
-    }
+    let mut cache = TestCache::new(64 << 20);
+    set_all(&cache, &expiring(b"v", Expiry::after(10, NOW)));
+    cache.now = later(11);
+    assert_miss_reason(misses_from_get(&cache), 1);
+    set_all(&cache, &store(StoreMode::Set, b"v"));
+    (0..KEYS).for_each(|number| assert_eq!(cache.apply(&key(number), &delete()), Outcome::Deleted));
+    assert_miss_reason(misses_from_get(&cache), 0);
 }
 
 #[test]

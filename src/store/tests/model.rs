@@ -1,5 +1,6 @@
 //! Random operations on the store and on a plain map, with equal results.
 
+use crate::TOMBSTONE_S;
 use crate::tests::{Random, TestCache, delete, increment, store};
 use ringcached_protocol::item::{Outcome, StoreMode};
 use ringcached_ring::KeyHash;
@@ -116,6 +117,8 @@ fn assert_digests_match_contents(cache: &TestCache, model: &Model) {
     }
     assert!((0..1 << 12).all(|slot| cache.store.replica().digest(slot) == Some(0)));
     assert_eq!(cache.store.stats().items, 0);
+    let without_tombstones = cache.now.after_ms(1000 * u64::from(TOMBSTONE_S + 1));
+    while !cache.store.crawl(without_tombstones, 1000).finished {}
     assert_eq!(cache.store.stats().bytes, 0);
 }
 

@@ -156,9 +156,12 @@ fn many_small_minimums_hold_items_that_fit_badly_into_pages() {
 
 #[test]
 fn busy_and_quiet_namespaces_keep_their_items_equally_long() {
-    let tenants = Tenants::new("busy,prefix=b: quiet,prefix=q: large,prefix=l:");
+    let mut tenants = Tenants::new("busy,prefix=b: quiet,prefix=q: large,prefix=l:");
     let writers = [("b:", 1, 1000), ("q:", 50, 1000), ("l:", 400, 100_000), ("other:", 2, 500)];
+    let start = tenants.cache.now;
     for step in 0..80_000 {
+        // One millisecond has too few versions for all these writes.
+        tenants.cache.now = start.after_ms(step / 1000);
         for (prefix, _, len) in writers.into_iter().filter(|(_, every, _)| step % every == 0) {
             tenants.set(prefix, step, len);
         }
@@ -291,7 +294,6 @@ fn a_namespace_cannot_use_up_the_locks_of_another() {
 #[test]
 fn a_key_with_the_same_index_entry_does_not_replace_a_protected_item() {
     let tenants = Tenants::new("kept,prefix=k:,min=1m");
-    tenants.cache.store.replica().keep_tombstones();
     tenants.fill("k:", 0..1, 100);
     let twin = HashedKey { hash: KeyHash(hashed("k:0").hash.0 ^ 1 << 60), ..hashed("twin") };
     for op in [store(StoreMode::Set, b"x"), delete()] {
@@ -497,7 +499,6 @@ fn the_accounts_stay_right_under_random_changes() {
     ];
     let mut tenants = Tenants::new("");
     tenants.share_slots();
-    tenants.cache.store.replica().keep_tombstones();
     let mut random = Random::new(4);
     for _ in 0..40 {
         tenants.change_to(lists[random.below(3) as usize]);

@@ -37,7 +37,6 @@ fn a_swept_floor_costs_reads_nothing_and_still_keeps_old_copies_out() {
 #[test]
 fn too_many_floors_are_forgotten_and_take_no_other_item_along() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.replica().keep_tombstones();
     cache.set(b"0:key", b"old");
     cache.set(b"other", b"old");
     let mut floors = Vec::new();

@@ -156,7 +156,6 @@ fn purge_reports_no_evictions_and_leaves_no_tombstones() {
 #[test]
 fn purge_removes_tombstones_of_dropped_slots() {
     let cache = TestCache::new(64 << 20);
-    cache.store.replica().keep_tombstones();
     for key in keys(true).take(100).chain(keys(false).take(100)) {
         cache.set(&key, b"value");
         cache.apply(&key, &delete());
@@ -399,7 +398,6 @@ fn dropped_items_are_counted_even_if_a_sync_finds_them_before_the_purge() {
 #[test]
 fn hidden_items_come_back_unless_they_were_written_meanwhile() {
     let cache = TestCache::new(16 << 20);
-    cache.store.replica().keep_tombstones();
     (0..3).for_each(|number| _ = cache.set(&key(number), b"old"));
     cache
         .store

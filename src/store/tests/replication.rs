@@ -121,7 +121,8 @@ fn digests_ignore_expiry() {
     let hash = KeyHash::new(SEED, b"key");
     let key = Key::new(b"key").unwrap();
     let digest = |cache: &TestCache| cache.store.replica().digest((hash.0 >> 52) as usize).unwrap();
-    let copies = [Expiry::Never, Expiry::after(10, NOW), Expiry::after(3600, NOW)].map(|expiry| {
+    let expiries = [Expiry::Never, Expiry::after(10, NOW), Expiry::after(3600, NOW)];
+    let copies = expiries.map(|expiry| {
         let cache = TestCache::new(64 << 20);
         let version = Version::end_of(NOW);
         let recache = RecacheState::default();
@@ -136,9 +137,10 @@ fn digests_ignore_expiry() {
     let first = digest(&copies[0]);
     assert_ne!(first, 0);
     assert!(copies.iter().all(|copy| digest(copy) == first));
-    for copy in &copies {
-        // Some changes fit in place, others need more room.
-        for expiry in [Expiry::after(20, NOW), Expiry::after(30, NOW), Expiry::Never] {
+    for (copy, own) in copies.iter().zip(expiries) {
+        // An earlier expiry would take a new version.
+        let all = [Expiry::after(20, NOW), Expiry::after(30, NOW), Expiry::Never];
+        for expiry in all.into_iter().filter(|expiry| !expiry.is_before(own)) {
             copy.apply(b"key", &Op::Touch(expiry));
             assert_eq!(digest(copy), first, "{expiry:?}");
         }
@@ -187,7 +189,6 @@ fn tombstones(cache: &TestCache) -> Vec<Vec<u8>> {
 #[test]
 fn every_change_that_finds_nothing_leaves_a_tombstone() {
     let cache = TestCache::new(8 << 20);
-    cache.store.replica().keep_tombstones();
     let set = StoreOp::new(StoreMode::Set, b"v", Expiry::Never);
     let changes = [
         delete(),
@@ -229,7 +230,6 @@ fn forgotten(cache: &TestCache, key: &[u8]) -> u64 {
 #[test]
 fn each_write_is_either_listed_or_forgotten() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.replica().keep_tombstones();
     let mut versions = Vec::new();
     for number in 0..40_000 {
         let key = format!("key-{number}").into_bytes();
@@ -274,7 +274,6 @@ fn merge_late(cache: &TestCache, version: u64, current_until: u64) -> MergeOutco
 #[test]
 fn a_late_copy_does_not_replace_a_write_that_has_expired() {
     let mut cache = TestCache::new(8 << 20);
-    cache.store.replica().keep_tombstones();
     cache.apply(b"key", &expiring(b"new", Expiry::after(1, NOW)));
     let version = cache.version(b"key").unwrap();
     cache.now = NOW.after_ms(2000);

@@ -81,9 +81,6 @@ fn concurrent_operations_keep_stats_and_digests_correct() {
     for round in 0..3 {
         let config = StoreConfig { item_bytes_max: 1 << 20, ..config(16 << 20) };
         let mut cache = TestCache::with(&config);
-        if round > 0 {
-            cache.store.replica().keep_tombstones();
-        }
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
                 let cache = &cache;

@@ -84,6 +84,9 @@ fn every_increment_counts_once() {
 #[test]
 fn in_place_overwrites_never_tear_values() {
     let cache = TestCache::new(8 << 20);
+    // Records grow by a word once versions run ahead of the test's clock. After a flush they do so from
+    // the start.
+    cache.store.flushes().flush(cache.now, cache.now).unwrap();
     std::thread::scope(|scope| {
         let writers = [0, 1].map(|seed| {
             let cache = &cache;

@@ -56,16 +56,12 @@ impl StoreFlushes<'_> {
         let end_of = |unix_ms| Version::end_of(Timestamp::from_unix_ms(unix_ms));
         let last = self.store.versions().last_version();
         let time = self.store.versions().version_time(now);
-        let mut floor = Version::end_of(time).max(last);
-        if self.store.shared.keeps_tombstones() {
-            // Another node's clock may be ahead by an unknown time, so the floor is ahead too.
-            // Versions after a flush follow the floor, and are therefore ahead of the clocks. The
-            // cap keeps a client that flushes repeatedly from driving them further and further.
-            let ahead = time.unix_ms() + FLUSH_AHEAD_MS;
-            let since = (last.unix_ms() + 1).min(ahead + FLUSH_AHEAD_MS);
-            floor = floor.max(end_of(ahead.max(since)));
-        }
-        floor
+        // Another node's clock may be ahead by an unknown time, so the floor is ahead too.
+        // Versions after a flush follow the floor, and are therefore ahead of the clocks. The
+        // cap keeps a client that flushes repeatedly from driving them further and further.
+        let ahead = time.unix_ms() + FLUSH_AHEAD_MS;
+        let since = (last.unix_ms() + 1).min(ahead + FLUSH_AHEAD_MS);
+        end_of(ahead.max(since)).max(last)
     }
 
     /// Whether a flush has covered this version of a key, which was current less than a minute ago.

@@ -42,7 +42,6 @@ mod tests {
     fn each_key_is_listed_once_and_at_the_same_position_in_stores_of_any_size() {
         let [small, large] = [8 << 20, 256 << 20].map(|memory| {
             let cache = TestCache::new(memory);
-            cache.store.replica().keep_tombstones();
             for number in 0..20_000 {
                 cache.set(number.to_string().as_bytes(), b"");
             }

@@ -444,7 +444,6 @@ impl World {
             let epochs = snapshot.epochs();
             move || {
                 has_controller.set(true);
-                node.replication.store.replica().keep_tombstones();
                 node.controller(config, info, epochs, 0)
             }
         }) as Box<dyn FnOnce() -> Controller>);

@@ -109,8 +109,6 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
 /// from any other server from undoing later changes.
 fn import_versions(client: ClientContext<'_>, out: &mut Output) {
     let store = client.worker().store();
-    // A node that is alone would otherwise not remember its deletes.
-    store.replica().keep_tombstones();
     let now = client.front().cluster_clock.now();
     let floor =
         store.flushes().flush_floor(client.now()).max(store.flushes().highest_prefix_floor());

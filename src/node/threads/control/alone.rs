@@ -1,8 +1,9 @@
 //! A node without peers that was not told to join any.
 //!
-//! It costs no more than a node without a cluster: no links, no gossip and no timers, only a thread
-//! that waits at a socket. When another node contacts it, it becomes the first node of a cluster,
-//! and keeps all data in its memory.
+//! It executes requests as any other node does, with tombstones, ages and receipts, because a proxy
+//! repeats writes and removes keys late here too. Only what serves other nodes starts later: there
+//! are no links, no gossip and no timers, only a thread that waits at a socket. When another node
+//! contacts it, it becomes the first node of a cluster, and keeps all data in its memory.
 
 use crate::server::cluster_config::ClusterConfig;
 use crate::threads::control::{ControlLoop, NodeStart};

@@ -302,8 +302,6 @@ impl ControlLoop {
         seal: Seal,
         node: &Arc<NodeParts>,
     ) -> io::Result<Self> {
-        // Copies that missed a delete need its tombstone.
-        node.replication.store.replica().keep_tombstones();
         node.control.drain.set_joined();
         let secrets = config.keyring.replacements();
         let address = config.address(&socket)?;
