@@ -220,6 +220,15 @@ impl Client {
         }
     }
 
+    /// Sends multiplexed frames, and returns the replies. They may come after the frames have been read.
+    pub(crate) fn send_frames(&mut self, frames: &[u8]) -> Vec<u8> {
+        let mut replies = self.send(frames);
+        while self.session.has_pending_output(Waker::noop()) {
+            replies.extend(self.send(b""));
+        }
+        replies
+    }
+
     /// Returns the lines that a watcher waits for.
     pub(crate) fn watch_output(&mut self) -> String {
         assert!(

@@ -7,6 +7,7 @@ mod expiry;
 mod forecast;
 mod incomplete_requests;
 mod rate_limits;
+mod single_node;
 mod split_input;
 mod statistics;
 mod transcripts;
