@@ -175,7 +175,9 @@ impl ControlCall {
         match self {
             Self::Announce(info) => Message::Announce(Announce { call, info }),
             Self::ApplyPhase(rings) => Message::ApplyPhase(ApplyPhase { call: Some(call), rings }),
-            Self::Flush(floors) => Message::Flush(Flush { call, floors, proposal: None }),
+            Self::Flush(floors) => {
+                Message::Flush(Flush { call, floors, proposal: None, created_before_ms: None })
+            }
             Self::PathProbe(padding) => Message::PathProbe(PathProbe { call, padding }),
             &Self::LeaseRequest { term_ms, wants_reads } => {
                 Message::LeaseRequest(LeaseRequest { call, term_ms, wants_reads })

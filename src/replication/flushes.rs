@@ -4,9 +4,14 @@
 //! its own versions. The second spreads the highest of those floors. One round would not do, because
 //! every flush moves the versions ahead of the time: while one application's flush is on its way, no
 //! node can tell how high the versions of another application's items are elsewhere.
+//!
+//! A proxy repeats a flush that has failed, and applications go on writing meanwhile. Such a *late* flush takes
+//! the same two rounds, but below its floor it spares the items that were created after the proxy accepted it.
+//! So it removes nothing new however often it is sent.
 
 use crate::cluster_clock::ClusterClock;
 use crate::copies::journal_wait::JournalWait;
+use crate::mirrors::Mirrors;
 use crate::repair::Repairs;
 use crate::router::SharedView;
 use ringcached_access::KeyPrefixes;
@@ -27,6 +32,9 @@ use std::sync::{Arc, Mutex};
 /// client is still waiting for its reply.
 const PROPOSAL_MS: u64 = 1000;
 
+/// A proxy's estimate of the time at which it has accepted a flush varies by less than this between attempts.
+const SAME_FLUSH_MS: u64 = 1000;
+
 /// An estimate of the flushed items looks at this many regions of the store, for a few milliseconds.
 const SAMPLED_SCANS: usize = 32;
 
@@ -46,9 +54,11 @@ pub struct Flushes {
     journal: Arc<JournalQueue<JournalWait>>,
     remotes: Arc<Remotes>,
     repairs: Arc<Repairs>,
+    mirrors: Arc<Mirrors>,
 }
 
 impl Flushes {
+    #[expect(clippy::too_many_arguments, reason = "it keeps a handle of each")]
     pub(crate) fn new(
         store: &Arc<Store>,
         view: &SharedView,
@@ -57,6 +67,7 @@ impl Flushes {
         journal: &Arc<JournalQueue<JournalWait>>,
         remotes: &Arc<Remotes>,
         repairs: &Arc<Repairs>,
+        mirrors: &Arc<Mirrors>,
     ) -> Self {
         Self {
             scheduled: Mutex::default(),
@@ -70,6 +81,7 @@ impl Flushes {
             journal: Arc::clone(journal),
             remotes: Arc::clone(remotes),
             repairs: Arc::clone(repairs),
+            mirrors: Arc::clone(mirrors),
         }
     }
 
@@ -99,6 +111,47 @@ impl Flushes {
         Some(self.of_prefixes(keys, KeyChange::Flush, now))
     }
 
+    /// Whether a [late flush](Self::late) of these keys is news to this node.
+    pub fn is_new(&self, keys: &KeyPrefixes, created_before: Timestamp) -> bool {
+        let known = |prefix| self.store.flushes().late_flush_of(prefix);
+        keys.iter().any(|prefix| known(prefix).after_ms(SAME_FLUSH_MS) < created_before)
+    }
+
+    /// Flushes the items that were created before a past time of the clock of versions, and those that have
+    /// been derived from them.
+    pub fn late(
+        &self,
+        keys: &KeyPrefixes,
+        created_before: Timestamp,
+        now: Timestamp,
+    ) -> FlushOrder {
+        let prefixes: Vec<&[u8]> = keys.iter().collect();
+        let mut queued = None;
+        // Remotes know no late flush, so each one that they get empties them.
+        if self.is_new(keys, created_before) {
+            let time = self.store.versions().version_time(now);
+            if keys.are_all() {
+                self.remotes.queue_flush(time, time);
+            } else {
+                queued = self.queue_for_remotes(&prefixes, KeyChange::Flush, now);
+            }
+        }
+        let floor = self.apply_late(&prefixes, created_before, Version::ZERO);
+        FlushOrder { keys: keys.clone(), floor, queued, created_before: Some(created_before) }
+    }
+
+    /// Returns a floor above all versions of this node, and above `least`.
+    fn apply_late(&self, prefixes: &[&[u8]], created_before: Timestamp, least: Version) -> Version {
+        self.journal.add_flush(prefixes);
+        // Most of the items lie below an ordinary floor, which gossip spreads and warm files keep.
+        let written_before = Version::start_of(created_before).predecessor();
+        self.raise_floors(prefixes.iter().map(|&prefix| (prefix, written_before)).collect());
+        let floor = self.store.flushes().flush_late(prefixes, created_before, least);
+        // A mirror doesn't know when its item was created.
+        self.mirrors.invalidate_all();
+        floor
+    }
+
     /// Flushes keys for the sake of another cluster. No region is told of it.
     pub fn for_remote(&self, keys: &KeyPrefixes, now: Timestamp) -> FlushOrder {
         if !keys.are_all() {
@@ -112,20 +165,27 @@ impl Flushes {
 
     fn of_all(&self, floor: Version) -> FlushOrder {
         self.journal.add_flush(&[b""]);
-        FlushOrder { keys: KeyPrefixes::ALL, floor, queued: None }
+        FlushOrder { keys: KeyPrefixes::ALL, floor, queued: None, created_before: None }
     }
 
     fn of_prefixes(&self, keys: &KeyPrefixes, change: KeyChange, now: Timestamp) -> FlushOrder {
         let store = &self.store;
         let prefixes: Vec<&[u8]> = keys.iter().collect();
-        let mut queued = None;
-        for prefix in &prefixes {
-            queued =
-                self.remotes.queue(prefix, change, store.versions().version_time(now)).or(queued);
-        }
+        let queued = self.queue_for_remotes(&prefixes, change, now);
         self.journal.add_flush(&prefixes);
         let floor = store.flushes().flush_prefixes(&prefixes, store.flushes().next_floor(now));
-        FlushOrder { keys: keys.clone(), floor, queued }
+        FlushOrder { keys: keys.clone(), floor, queued, created_before: None }
+    }
+
+    /// Returns the last entry.
+    fn queue_for_remotes(
+        &self,
+        prefixes: &[&[u8]],
+        change: KeyChange,
+        now: Timestamp,
+    ) -> Option<QueuedChange> {
+        let time = self.store.versions().version_time(now);
+        prefixes.iter().fold(None, |last, prefix| self.remotes.queue(prefix, change, time).or(last))
     }
 
     /// The terms of a first round that begins now.
@@ -137,7 +197,11 @@ impl Flushes {
     /// Takes over the floor that another node has chosen, if it is higher.
     pub fn raise(&self, order: &mut FlushOrder, floor: Version) {
         order.floor = order.floor.max(floor);
-        self.apply(&order.floors());
+        if let Some(created_before) = order.created_before {
+            self.apply_late(&order.keys.iter().collect::<Vec<_>>(), created_before, order.floor);
+        } else {
+            self.apply(&order.floors());
+        }
     }
 
     /// Sends a flush to these nodes: its first round with a `proposal`, and its second without.
@@ -149,12 +213,17 @@ impl Flushes {
     ) -> Arc<Completion> {
         // A node may have gone down since the flush began.
         self.journal.add_flush(&order.keys.iter().collect::<Vec<_>>());
-        if order.keys.are_all() {
+        if order.created_before.is_some() {
+            // It may have filled a mirror from a primary that was still to hear of the first round.
+            self.mirrors.invalidate_all();
+        } else if order.keys.are_all() {
             self.mark_announced(order.floor);
         }
         let floors = &order.floors();
-        self.peers
-            .call_all(to, self.clock.now(), |call| Message::Flush(Flush { call, floors, proposal }))
+        let created_before_ms = order.created_before.map(Timestamp::unix_ms);
+        self.peers.call_all(to, self.clock.now(), |call| {
+            Message::Flush(Flush { call, floors, proposal, created_before_ms })
+        })
     }
 
     /// Tells the other nodes without waiting for them. Their controllers see to the second round.
@@ -202,35 +271,38 @@ impl Flushes {
 
     /// Applies another node's list of floors. Returns false, and applies nothing, if it is invalid.
     pub fn apply(&self, list: &[u8]) -> bool {
-        let Some(mut floors) = decode_floors(list) else { return false };
+        decode_floors(list).map(|floors| self.raise_floors(floors)).is_some()
+    }
+
+    fn raise_floors(&self, mut floors: Vec<(&[u8], Version)>) {
         for (_, floor) in floors.extract_if(.., |(prefix, _)| prefix.is_empty()) {
             self.apply_floor(floor);
         }
         self.store.flushes().raise_prefix_floors(&floors);
-        true
     }
 
-    /// Applies the first round of a flush. Returns this node's floor, unless the proposal is late or invalid.
-    pub(crate) fn answer_proposal(
-        &self,
-        from: NodeId,
-        list: &[u8],
-        proposal: FlushProposal,
-    ) -> Option<Version> {
+    /// Applies a round of another node's flush. Returns this node's floor, unless the flush is invalid, or a
+    /// proposal that has expired.
+    pub(crate) fn receive(&self, from: NodeId, flush: Flush<'_>) -> Option<Version> {
+        let floors = decode_floors(flush.floors)?;
+        let least = floors.first().map_or(Version::ZERO, |&(_, floor)| floor);
         let time = self.cluster_clock.now();
-        if time.unix_ms() > proposal.deadline_ms {
-            self.apply(list);
-            return None;
+        let proposal = flush.proposal.filter(|proposal| time.unix_ms() <= proposal.deadline_ms);
+        if proposal.is_none() && flush.created_before_ms.is_none() {
+            self.raise_floors(floors);
+            return flush.proposal.is_none().then_some(least);
         }
-        let floors = decode_floors(list)?;
         let prefixes: Vec<&[u8]> = floors.iter().map(|&(prefix, _)| prefix).collect();
-        self.journal.add_flush(&prefixes);
-        if let Some(queued) = proposal.queued {
+        if let Some(queued) = proposal.and_then(|proposal| proposal.queued) {
             for prefix in &prefixes {
                 self.remotes.keep(from, prefix, queued, time);
             }
         }
-        let least = floors.first().map_or(Version::ZERO, |&(_, floor)| floor);
+        if let Some(ms) = flush.created_before_ms {
+            let apply = || self.apply_late(&prefixes, Timestamp::from_unix_ms(ms), least);
+            return (ms <= VERSION_UNIX_MS_MAX).then(apply);
+        }
+        self.journal.add_flush(&prefixes);
         if prefixes.iter().any(|prefix| prefix.is_empty()) {
             let floor = least.max(self.store.versions().last_version());
             // The controller spreads it if the second round never comes.
@@ -280,6 +352,8 @@ pub struct FlushOrder {
     keys: KeyPrefixes,
     floor: Version,
     queued: Option<QueuedChange>,
+    /// Set if it is [late](Flushes::late).
+    created_before: Option<Timestamp>,
 }
 
 impl FlushOrder {

@@ -124,7 +124,7 @@ impl ReplicationParts {
             workers: AtomicU64::new(0),
             memory: Arc::new(MemoryLimit::new(&config, &store, &mirrors, &holders)),
             flushes: Arc::new(Flushes::new(
-                &store, &view, &clock, &peers, &journal, &remotes, &repairs,
+                &store, &view, &clock, &peers, &journal, &remotes, &repairs, &mirrors,
             )),
             config,
             telemetry,

@@ -16,6 +16,7 @@ use crate::stats::misses::MissTracker;
 use crate::values::found::StoredItem;
 use crate::values::large::StripedValues;
 use crate::values::pool::Pool;
+use crate::versions::late_flushes::LateFlushes;
 use crate::versions::prefix_floors::PrefixFloors;
 use crossbeam_utils::CachePadded;
 use ringcached_flash::Flash;
@@ -41,6 +42,7 @@ pub(crate) struct StoreShared {
     pub(crate) forgotten: Forgotten,
     pub(crate) retired: Retired,
     pub(crate) prefix_floors: PrefixFloors,
+    pub(crate) late_flushes: LateFlushes,
     pub(crate) evictions: Evictions,
     pub(crate) recent_reads: ReadLog,
     /// Those of the recent reads that were served from outside the store.
@@ -81,6 +83,7 @@ impl StoreShared {
             forgotten: Forgotten::new(slot_bits),
             retired: Retired::new(slot_bits),
             prefix_floors: PrefixFloors::default(),
+            late_flushes: LateFlushes::default(),
             evictions: Evictions::default(),
             recent_reads: ReadLog::new(threads),
             reported_reads: ReadLog::new(threads),
@@ -188,7 +191,20 @@ impl StoreShared {
     }
 
     pub(crate) fn is_flushed(&self, record: Record<'_>) -> bool {
-        self.is_version_flushed(record.key(&mut KeyRoom::new()), record.version())
+        self.is_item_flushed(record.key(&mut KeyRoom::new()), record.version(), || record.age_ms())
+    }
+
+    /// Whether any flush covers an item, a late one included.
+    #[inline]
+    pub(crate) fn is_item_flushed(
+        &self,
+        key: Key<'_>,
+        version: Version,
+        age_ms: impl FnOnce() -> u32,
+    ) -> bool {
+        self.is_version_flushed(key, version)
+            || self.prefix_floors.may_cover(version)
+                && self.late_flushes.cover(key.bytes(), version, age_ms())
     }
 
     /// The version up to which all keys that begin with these bytes are flushed.
@@ -327,6 +343,11 @@ impl StoreShared {
 
     pub(crate) fn raise_floor(&self, floor: Version) {
         self.floor.fetch_max(floor.0, Ordering::AcqRel);
+        self.count_flush();
+    }
+
+    /// Has the crawler look for flushed items.
+    pub(crate) fn count_flush(&self) {
         self.flushes.fetch_add(1, Ordering::AcqRel);
     }
 

@@ -376,6 +376,9 @@ pub struct Flush<'a> {
     pub floors: &'a [u8],
     /// Set if the floors are only a proposal, which the receiver raises above all its versions.
     pub proposal: Option<FlushProposal>,
+    /// Set if the flush is late. Below the floors, it then only removes the items that were created before
+    /// this time of the clock of versions, in Unix milliseconds.
+    pub created_before_ms: Option<u64>,
 }
 
 /// The first round of a flush of prefixes. The answer is a [`SyncAnswer`] with the eight bytes of

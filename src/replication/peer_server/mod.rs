@@ -214,12 +214,12 @@ impl PeerServer {
         }
     }
 
-    fn flush(&self, link: &Link, Flush { call, floors, proposal }: Flush<'_>) {
-        let Some(proposal) = proposal else {
-            let is_valid = self.flushes.apply(floors);
-            return acknowledge(link, call, is_valid && !self.worker.router().has_absent_reader());
-        };
-        if let Some(floor) = self.flushes.answer_proposal(link.node(), floors, proposal) {
+    fn flush(&self, link: &Link, flush: Flush<'_>) {
+        let call = flush.call;
+        let floor = self.flushes.receive(link.node(), flush);
+        if flush.proposal.is_none() {
+            acknowledge(link, call, floor.is_some() && !self.worker.router().has_absent_reader());
+        } else if let Some(floor) = floor {
             respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &floor.0.to_le_bytes() }));
         } else {
             // If the sender's clock is merely behind, its next attempt is in time.

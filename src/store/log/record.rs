@@ -360,7 +360,7 @@ impl<'a> Record<'a> {
     }
 
     #[inline]
-    fn age_ms(&self) -> u32 {
+    pub(crate) fn age_ms(&self) -> u32 {
         match self.shape & HAS_CAS {
             0 => 0,
             _ => self.word(body_start(self.shape & (HAS_EXPIRY | HAS_FLAGS)) + 2),

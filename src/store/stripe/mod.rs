@@ -584,7 +584,8 @@ impl Stripe {
         let slot = shared.digests.slot(request.key.hash) as u32;
         let is_retired = shared.retired.may_cover(version)
             && shared.retired.cause(slot as usize, request.key, version).is_some();
-        if shared.is_version_flushed(request.key.key, version) || is_retired {
+        let age_ms = || copied.body.map_or(0, |body| body.age_ms);
+        if shared.is_item_flushed(request.key.key, version, age_ms) || is_retired {
             return MergeOutcome::Outdated;
         }
         // No clock produces such a version, and accepting it would leave no versions for later

@@ -1,5 +1,6 @@
 //! Flushes. Each takes constant time, because it only raises a floor below which items count as gone.
 
+use super::late_flushes::LateFlush;
 use crate::state::{Store, lock};
 use ringcached_protocol::item::{FLUSH_AHEAD_MS, Key, Timestamp, Version};
 use std::sync::atomic::Ordering;
@@ -94,6 +95,36 @@ impl StoreFlushes<'_> {
             self.store.shared.prefix_floors.raise(&floors);
             floor
         })
+    }
+
+    /// Like [`Self::flush_prefixes`], but spares the items that were created at `created_before` or later.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
+    pub fn flush_late(
+        self,
+        prefixes: &[&[u8]],
+        created_before: Timestamp,
+        least: Version,
+    ) -> Version {
+        let shared = &self.store.shared;
+        self.with_writes_held(|last| {
+            let floor = least.max(last);
+            shared.prefix_floors.check_up_to(floor);
+            for &prefix in prefixes {
+                let flush = LateFlush { prefix: prefix.into(), created_before, floor };
+                shared.late_flushes.add(flush, |oldest| match &*oldest.prefix {
+                    [] => shared.raise_floor(oldest.floor),
+                    prefix => shared.prefix_floors.raise(&[(prefix, oldest.floor)]),
+                });
+            }
+            shared.count_flush();
+            floor
+        })
+    }
+
+    /// The time that the last [late flush](Self::flush_late) of this very prefix has named.
+    #[must_use]
+    pub fn late_flush_of(self, prefix: &[u8]) -> Timestamp {
+        self.store.shared.late_flushes.created_before(prefix)
     }
 
     /// Does what [`Self::raise_floor`] does, for the keys that begin with each prefix.

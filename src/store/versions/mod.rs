@@ -1,6 +1,7 @@
 //! The clock that gives each write its version, and the flushes that cover all versions up to a floor.
 
 pub(crate) mod flushes;
+pub(crate) mod late_flushes;
 pub(crate) mod prefix_floors;
 
 use crate::replica::merge::IN_FLIGHT_MS;

@@ -27,6 +27,8 @@ pub(crate) struct PrefixFloors {
     highest: AtomicU64,
     /// The greatest floor that is not swept yet, which does the same for reads.
     highest_unswept: AtomicU64,
+    /// The greatest floor of a late flush. It counts as never swept, so reads need no check of their own for it.
+    highest_late: AtomicU64,
     /// The other fields only change under this lock.
     sweep: Mutex<Sweep>,
 }
@@ -82,6 +84,13 @@ impl PrefixFloors {
         self.list.publish(list);
     }
 
+    /// Has [`Self::may_cover`] hold up to the floor of a late flush.
+    pub(super) fn check_up_to(&self, floor: Version) {
+        let _changing = self.sweep.locked();
+        self.highest_late.fetch_max(floor.0, Ordering::AcqRel);
+        self.highest_unswept.fetch_max(floor.0, Ordering::AcqRel);
+    }
+
     /// Before any floors are dropped, `forget` gets the highest of them.
     pub(super) fn end_round(&self, now: Timestamp, forget: impl FnOnce(Version)) {
         let mut sweep = self.sweep.locked();
@@ -92,7 +101,8 @@ impl PrefixFloors {
         let is_swept = |entry: &FloorEntry| entry.number <= sweep.last_number;
         let unswept =
             list.entries.iter().filter(|entry| !is_swept(entry)).map(|entry| entry.floor.0).max();
-        self.highest_unswept.store(unswept.unwrap_or(0), Ordering::Release);
+        let late = self.highest_late.load(Ordering::Acquire);
+        self.highest_unswept.store(unswept.unwrap_or(0).max(late), Ordering::Release);
         if let Some(floor) = list.highest_surplus_floor(sweep.last_number) {
             forget(floor);
             let mut list = FloorList::clone(&list);

@@ -173,8 +173,9 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
                 call: 3,
                 floors: b"p",
                 proposal: Some(FlushProposal { deadline_ms: 4, queued: None }),
+                created_before_ms: Some(5),
             }),
-            r"\x07\x00\x00\x00\x07\x03\x01p\x01\x04\x00",
+            r"\t\x00\x00\x00\x07\x03\x01p\x01\x04\x00\x01\x05",
         ),
         (
             Message::ApplyPhase(ApplyPhase { call: Some(7), rings: b"rings" }),
