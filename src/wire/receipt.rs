@@ -76,6 +76,12 @@ pub enum WriteAttempt {
         /// When the proxy sent it. Nodes that pass it on leave this as it is.
         sent_ms: u64,
     },
+    /// The write has failed, and may have taken a lock. The operation is a plain delete, which is executed if
+    /// the receipts prove that the item is the one that the write has left.
+    Undo {
+        /// When the first attempt was sent.
+        first_sent_ms: u64,
+    },
 }
 
 impl WriteAttempt {
@@ -98,6 +104,20 @@ impl WriteAttempt {
     #[must_use]
     pub fn is_removal(self) -> bool {
         matches!(self, Self::Removal { .. })
+    }
+
+    /// Whether this cleans up after a write that has failed. It is sent until it succeeds, and no client waits.
+    #[inline]
+    #[must_use]
+    pub fn is_cleanup(self) -> bool {
+        matches!(self, Self::Removal { .. } | Self::Undo { .. })
+    }
+
+    /// Whether the delete that is sent with it only concerns the item of one earlier write.
+    #[inline]
+    #[must_use]
+    pub fn spares_other_items(self) -> bool {
+        matches!(self, Self::Inquiry | Self::Undo { .. })
     }
 }
 

@@ -269,7 +269,7 @@ impl DeferredRequests {
     #[inline]
     pub(super) fn outdates_item(&self, number: usize) -> bool {
         let entry = &self.entries[number];
-        entry.op.outdates_item() && entry.tag.get().attempt != WriteAttempt::Inquiry
+        entry.op.outdates_item() && !entry.tag.get().attempt.spares_other_items()
     }
 
     /// Whether a request [discards](Op::discards_value) the value of its key.

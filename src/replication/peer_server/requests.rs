@@ -142,7 +142,7 @@ impl RequestServer {
                     }
                     // A removal is sent again and again, and no client is told of its failure.
                     Reply::Failed(_)
-                        if forwarded.tag.is_some_and(|tag| tag.attempt.is_removal()) => {}
+                        if forwarded.tag.is_some_and(|tag| tag.attempt.is_cleanup()) => {}
                     Reply::Failed(failure) => {
                         accounting.record_failure(&request, Dialect::Classic, failure);
                     }

@@ -4,15 +4,17 @@
 //! Receipts may be lost or forgotten, so the lack of one proves nothing. What counts is the [`lineage`]
 //! of the key's present version.
 
+mod disputed;
 mod lineage;
 mod log;
 mod retries;
 
 use crossbeam_utils::CachePadded;
+use disputed::DisputedReceipts;
 use lineage::{WriteFate, trace};
 use log::ReceiptLog;
 use retries::RetryTimes;
-use ringcached_protocol::item::{Op, Outcome, StoreMode, Timestamp, Version};
+use ringcached_protocol::item::{Meta, Op, Outcome, StoreMode, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Precedent;
 use ringcached_sync::Locked;
@@ -26,6 +28,7 @@ use std::sync::{Mutex, MutexGuard};
 pub struct Receipts {
     me: NodeId,
     shards: [CachePadded<Mutex<ReceiptLog>>; SHARDS],
+    disputed: Mutex<DisputedReceipts>,
     /// Before this time, keys that this node has now may have been written without it. It is by the
     /// clock of versions, in Unix milliseconds.
     unbroken_since_ms: AtomicU64,
@@ -47,7 +50,7 @@ pub(crate) enum Decision {
     Execute,
     /// It has been executed, with this outcome, and has left this version.
     Replay(Outcome, Version),
-    /// It is a removal, and the item is newer than the write that has failed.
+    /// It cleans up after a write that has failed, and the item is none of its business.
     Spare,
     /// It may or may not have taken effect.
     GiveUp,
@@ -79,6 +82,7 @@ impl Receipts {
         Self {
             me,
             shards: Default::default(),
+            disputed: Mutex::default(),
             unbroken_since_ms: AtomicU64::new(started.unix_ms()),
             retries: RetryTimes::new(),
         }
@@ -131,18 +135,37 @@ impl Receipts {
         precedent: Precedent<'_>,
     ) -> Decision {
         let mut sent = Timestamp::default();
-        if let WriteAttempt::Retry { first_sent_ms } = attempt {
+        if let WriteAttempt::Retry { first_sent_ms } | WriteAttempt::Undo { first_sent_ms } =
+            attempt
+        {
             self.retries.record(key, first_sent_ms);
             sent = Timestamp::from_unix_ms(first_sent_ms);
         }
         let receipts = self.shard(key).of_key(key);
         let item = precedent.item();
-        match (attempt, trace(receipts, self.replaced(precedent), id, sent)) {
+        let fate = trace(receipts, self.replaced(precedent), id, sent);
+        let executed = self.disputed.locked().update(key, id, fate);
+        match (attempt, fate) {
             (WriteAttempt::Retry { .. }, fate) => decide_retry(op, fate, item.is_some()),
+            (WriteAttempt::Undo { .. }, _) => {
+                let has_left = |receipt: Receipt| {
+                    matches!(receipt.outcome, Outcome::Stored | Outcome::Found { won: true, .. })
+                        && item.is_some_and(|item| item.version == receipt.version)
+                };
+                if executed.is_some_and(has_left) { Decision::Execute } else { Decision::Spare }
+            }
             (_, WriteFate::Executed(receipt)) => Decision::Replay(Outcome::Exists, receipt.version),
             (WriteAttempt::Removal { created_before_ms }, _) => {
-                let is_newer =
-                    item.is_some_and(|item| item.created().unix_ms() >= created_before_ms);
+                // The margin for the clocks is needless if this node knows when the write was executed.
+                let follows_write = |item: &Meta| {
+                    executed.is_some_and(|receipt| {
+                        item.version > receipt.version
+                            && item.created().unix_ms() >= receipt.version.unix_ms()
+                    })
+                };
+                let is_newer = item.is_some_and(|item| {
+                    item.created().unix_ms() >= created_before_ms || follows_write(item)
+                });
                 if is_newer { Decision::Spare } else { Decision::Execute }
             }
             _ => Decision::GiveUp,
