@@ -201,6 +201,7 @@ mod tests {
             agreed_settings: None,
             live,
             ended: [A, B].into(),
+            lost: [].into(),
             is_acknowledged: true,
             is_established: true,
             is_late: false,

@@ -26,6 +26,7 @@ mod ring_tables;
 mod rings;
 mod roster;
 mod settings;
+mod side;
 mod stop_impact;
 #[cfg(test)]
 mod tests;
@@ -58,5 +59,6 @@ pub use rings::{
 };
 pub use roster::{Capability, Roster};
 pub use settings::ClusterSettings;
+pub use side::{MemberFacts, Side, SideMember};
 pub use stop_impact::StopImpact;
 pub use view::ClusterView;

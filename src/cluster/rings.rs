@@ -49,6 +49,9 @@ pub struct RingState {
     /// In the phase after `commit`: the participants that went down before they had finished it. They may
     /// still take themselves for owners of slots whose writes they no longer get.
     pub stragglers: Box<[NodeId]>,
+    /// The owners of the last ring that had a majority, if this one was made without one. A minority would
+    /// otherwise become a majority by removing the others. See [`RingState::electorate`].
+    pub former_owners: Box<[NodeId]>,
 }
 
 /// Identifies one phase of a ring change as one coordinator announced it.
@@ -164,6 +167,8 @@ pub struct CoordinatorInput {
     /// Nodes that are known to have shut down or exited. Any other node that is down may be serving on
     /// another side of a partition.
     pub ended: BTreeSet<NodeId>,
+    /// Nodes that have fallen silent or died, and are still missed.
+    pub lost: BTreeSet<NodeId>,
     /// All live nodes of both rings have finished the current phase.
     pub is_acknowledged: bool,
     /// All live nodes of both rings have applied some phase of this coordinator's ballot, so that
@@ -194,6 +199,7 @@ impl RingState {
             new_settings: settings,
             participants: [].into(),
             stragglers: [].into(),
+            former_owners: [].into(),
         }
     }
 
@@ -263,6 +269,19 @@ impl RingState {
             Quorum::among(ring.nodes().iter().map(|node| node.id), &is_seen).is_majority()
         };
         is_majority_of(&self.old) && (self.phase != RingPhase::Commit || is_majority_of(&self.new))
+    }
+
+    /// The nodes among which proxies count a majority: the owners of the last ring that had one. Those that
+    /// have left the ring count for as long as they `may_serve` elsewhere.
+    #[must_use]
+    pub fn electorate(&self, may_serve: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let is_owner = |node: &NodeId| self.is_on_read_ring(*node);
+        let former = self.former_owners.iter().copied();
+        let former: Vec<_> = former.filter(|node| is_owner(node) || may_serve(*node)).collect();
+        if former.iter().all(is_owner) {
+            return self.read_nodes().iter().map(|node| node.id).collect();
+        }
+        former
     }
 
     /// Whether a node is on the ring that is read.
@@ -363,6 +382,23 @@ impl RingState {
         if self.coordinator != input.me || !input.is_established {
             return None;
         }
+        let next = self.next_phase(input, allocate)?;
+        Some(Self { former_owners: self.next_former_owners(input), ..next })
+    }
+
+    fn next_former_owners(&self, input: &CoordinatorInput) -> Box<[NodeId]> {
+        let is_live = |node| input.live.contains_key(&node);
+        let electorate = self.electorate(|node| is_live(node) || input.lost.contains(&node));
+        let is_minority = !Quorum::among(electorate.iter().copied(), is_live).is_more_than_half()
+            && electorate.iter().any(|node| input.lost.contains(node));
+        if is_minority { electorate.into() } else { [].into() }
+    }
+
+    fn next_phase(
+        &self,
+        input: &CoordinatorInput,
+        allocate: impl FnOnce(Allocation) -> Option<Ring>,
+    ) -> Option<Self> {
         let wanted = self.next_nodes(input);
         let is_acknowledged = input.is_acknowledged;
         let has_other_goal = *wanted != *self.new.nodes()
@@ -585,6 +621,7 @@ mod tests {
             agreed_settings: None,
             live: live.collect(),
             ended: [A, B, C].into(),
+            lost: BTreeSet::new(),
             is_acknowledged: true,
             is_established: true,
             is_late: false,
@@ -880,6 +917,27 @@ mod tests {
                 assert!(!both, "{old:?} to {new:?} at {}, {sides:b}", pair[0].phase);
             }
         }
+    }
+
+    #[test]
+    fn a_minority_does_not_become_a_majority_by_removing_the_others() {
+        let alone = CoordinatorInput { lost: [B, C].into(), ..known(&[A], &[(A, 1, true)]) };
+        let mut rings = settled(&[A, B, C]);
+        while let Some(next) = rings.step(&alone) {
+            rings = next;
+            assert_eq!(rings.electorate(|_| true), [A, B, C], "{}", rings.phase);
+        }
+        assert_eq!(rings.electorate(|node| node == B), [A, B]);
+        assert_eq!(rings.electorate(|_| false), [A]);
+    }
+
+    #[test]
+    fn a_majority_removes_a_node_from_the_electorate_too() {
+        let most = known(&[A, B], &[(A, 1, true), (B, 1, true)]);
+        let most = CoordinatorInput { lost: [C].into(), ..most };
+        let last =
+            std::iter::successors(Some(settled(&[A, B, C])), |rings| rings.step(&most)).last();
+        assert_eq!(last.unwrap().electorate(|_| true), [A, B]);
     }
 
     #[test]

@@ -3,10 +3,12 @@
 use super::fallback::FallbackOwners;
 use super::{
     AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
+    Side,
 };
 use crate::placed_key::{OnRing, PlacedKey};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// What one node knows of the cluster. A view never changes; a new one replaces it.
 ///
@@ -28,6 +30,8 @@ pub struct ClusterView {
     /// The nodes that serve keys whose owners are all down: see [`ClusterView::with_fallback`].
     fallback: FallbackOwners,
     returning: Box<[u16]>,
+    /// None until the controller has described it.
+    side: Option<Arc<Side>>,
 }
 
 impl ClusterView {
@@ -73,6 +77,7 @@ impl ClusterView {
             settings: ClusterSettings::with_copies(ring.layout().copies),
             fallback: FallbackOwners::none(),
             returning: Box::default(),
+            side: None,
         }
     }
 
@@ -120,6 +125,7 @@ impl ClusterView {
             settings,
             fallback,
             returning,
+            side: None,
         })
     }
 
@@ -152,6 +158,20 @@ impl ClusterView {
             self.fallback = fallback;
         }
         self
+    }
+
+    /// Adds what proxies are told about this view.
+    #[must_use]
+    pub fn with_side(mut self, side: Side) -> Self {
+        self.side = Some(Arc::new(side));
+        self
+    }
+
+    /// What proxies are told about this view. A node that has never had a peer has none.
+    #[inline]
+    #[must_use]
+    pub fn side(&self) -> Option<&Side> {
+        self.side.as_deref()
     }
 
     /// The cluster's settings that are in force.

@@ -6,7 +6,7 @@
 //! greater [`Fate`], so all nodes come to agree.
 
 use crate::timing::MEMORY_SPAN;
-use ringcached_cluster::NodeInfo;
+use ringcached_cluster::{MemberFacts, NodeInfo};
 use ringcached_report::{Departure, Fate, MemberReport};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +89,17 @@ impl Departures {
     pub(crate) fn dismissed(&self) -> BTreeSet<NodeId> {
         let dismissed = self.records.iter().filter(|(_, record)| record.fate == Fate::Dismissed);
         dismissed.map(|(&node, _)| node).collect()
+    }
+
+    /// The nodes that went down unannounced and were not dismissed, so that they may be serving elsewhere.
+    pub(crate) fn lost(&self) -> BTreeMap<NodeId, MemberFacts> {
+        let is_lost = |fate| matches!(fate, Fate::Died | Fate::ReplacedBy(_));
+        let lost = self.records.iter().filter(|(_, record)| is_lost(record.fate));
+        let facts = |record: &Departure| MemberFacts {
+            serves_since: record.since_ms,
+            client: record.client.as_str().into(),
+        };
+        lost.map(|(&node, record)| (node, facts(record))).collect()
     }
 
     /// Whether the other nodes have to be sent the records.

@@ -36,6 +36,7 @@ struct RingsHead {
     phase: PhaseCode,
     participants: u32,
     stragglers: u32,
+    former_owners: u32,
     settings: [EncodedSettings; 2],
 }
 
@@ -79,6 +80,7 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
         },
         participants: rings.participants.len() as u32,
         stragglers: rings.stragglers.len() as u32,
+        former_owners: rings.former_owners.len() as u32,
         settings: [rings.old_settings, rings.new_settings].map(Into::into),
     };
     let mut bytes = vec![FORMAT];
@@ -93,7 +95,7 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
     for &Participant { node, generation, is_complete } in &rings.participants {
         append(&mut bytes, &EncodedParticipant { node: node.0, generation, is_complete });
     }
-    for node in &rings.stragglers {
+    for node in rings.stragglers.iter().chain(&rings.former_owners) {
         append(&mut bytes, &node.0);
     }
     bytes
@@ -116,16 +118,17 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
         let EncodedParticipant { node, generation, is_complete } = take(&mut rest)?;
         participants.push(Participant { node: NodeId(node), generation, is_complete });
     }
-    let mut stragglers = Vec::new();
-    for _ in 0..head.stragglers {
-        stragglers.push(NodeId(take(&mut rest)?));
-    }
+    let mut take_nodes = |count: u32| -> Result<Box<[NodeId]>, RingDecodeError> {
+        (0..count).map(|_| take(&mut rest).map(NodeId)).collect()
+    };
+    let stragglers = take_nodes(head.stragglers)?;
+    let former_owners = take_nodes(head.former_owners)?;
     let [old_settings, new_settings] = head.settings.map(Into::into);
     let suit = |ring: &Ring, settings: ClusterSettings| {
         are_in_bounds(settings) && ring.layout().copies == settings.copies
     };
     let is_valid = rest.is_empty()
-        && participants.len().max(stragglers.len()) <= NODES_MAX
+        && participants.len().max(stragglers.len()).max(former_owners.len()) <= NODES_MAX
         && suit(&old, old_settings)
         && suit(&new, new_settings)
         && old.layout().has_slots_of(new.layout());
@@ -150,7 +153,8 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
         old_settings,
         new_settings,
         participants: participants.into(),
-        stragglers: stragglers.into(),
+        stragglers,
+        former_owners,
     })
 }
 
@@ -203,6 +207,7 @@ mod tests {
             old_settings: ClusterSettings::with_copies(2),
             new_settings: ClusterSettings { namespaces: 5, copies: 3, strict_quorum: true },
             stragglers: [NodeId(2)].into(),
+            former_owners: [NodeId(3)].into(),
             participants: [Participant { node: NodeId(1), generation: 4, is_complete: true }]
                 .into(),
         }
@@ -227,7 +232,12 @@ mod tests {
 
     #[test]
     fn bytes_stay_as_they_are() {
-        let rings = RingState { participants: [].into(), stragglers: [].into(), ..sample() };
+        let rings = RingState {
+            participants: [].into(),
+            stragglers: [].into(),
+            former_owners: [].into(),
+            ..sample()
+        };
         let golden = [
             &[1, 44, 1, 0, 0, 0, 0, 0, 0][..],      // format, founded
             &[1, 0, 0, 0, 0, 0, 0, 0],              // founder
@@ -237,6 +247,7 @@ mod tests {
             &[3, 0, 0, 0],                          // phase
             &[0, 0, 0, 0],                          // participants
             &[0, 0, 0, 0],                          // stragglers
+            &[0, 0, 0, 0],                          // former owners
             &[0, 0, 0, 0, 0, 0, 0, 0, 2, 0],        // old settings
             &[5, 0, 0, 0, 0, 0, 0, 0, 3, 1],        // new settings
             &[1, 0, 0, 0, 34, 0, 0, 0, 0, 0, 0, 0], // a whole ring, and its length
@@ -258,8 +269,8 @@ mod tests {
         };
         let truncated = (0..bytes.len()).map(|length| bytes[..length].to_vec());
         let longer = [&bytes[..], &[0]].concat();
-        // The format, the number of participants and of stragglers, the length of a ring, and its only owner.
-        let damaged = [0..1, 45..49, 49..53, 77..85, 118..119].map(overwritten);
+        // The format, the number of participants, stragglers and former owners, the length of a ring, and its only owner.
+        let damaged = [0..1, 45..49, 49..53, 53..57, 81..89, 122..123].map(overwritten);
         let contradictory = [
             RingState { old_settings: ClusterSettings::with_copies(3), ..sample() },
             RingState { new_settings: ClusterSettings::with_copies(200), ..sample() },

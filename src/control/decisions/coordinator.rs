@@ -309,6 +309,7 @@ impl Coordinator {
             agreed_settings: known.agreed_settings(),
             live,
             ended: known.membership().ended(),
+            lost: known.lost_nodes().collect(),
             is_acknowledged,
             is_established: self.established == Some(rings.ballot),
             is_late: late_after.is_some_and(|limit| now >= follower.applied_at() + limit),

@@ -15,7 +15,8 @@ use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
     AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Member, MemberEvent,
-    Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables, choose_coordinator,
+    MemberFacts, Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables, Side,
+    choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Situation;
@@ -38,6 +39,8 @@ pub(crate) struct Knowledge {
     /// The members that the warm file names.
     saved_members: Vec<NodeInfo>,
     saved_ring: Option<Ring>,
+    /// The nodes that may be serving elsewhere, as of the last view.
+    lost: BTreeMap<NodeId, MemberFacts>,
     applied: Option<AppliedRings>,
     /// A ring of this node alone, used until it knows another one.
     alone: Option<AppliedRings>,
@@ -64,6 +67,7 @@ impl Knowledge {
             own: OwnState::new(info, started),
             saved_members: config.saved_members.infos.clone(),
             saved_ring: config.saved_ring.clone(),
+            lost: BTreeMap::new(),
             applied: None,
             alone: None,
             tables: RingTables::default(),
@@ -81,6 +85,14 @@ impl Knowledge {
     pub(crate) fn set_rings(&mut self, applied: AppliedRings) {
         self.applied = Some(applied);
         self.alone = None;
+    }
+
+    pub(crate) fn set_lost(&mut self, lost: BTreeMap<NodeId, MemberFacts>) {
+        self.lost = lost;
+    }
+
+    pub(crate) fn lost_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.lost.keys().copied()
     }
 
     /// Records that another coordinator sends the ring that this node already applies.
@@ -108,10 +120,27 @@ impl Knowledge {
         let ending = self.membership.shutting_down();
         let is_linked = |node| self.peers.is_linked(node) && !ending.contains(&node);
         let view = ClusterView::of_rings(rings, info, members, is_linked, &mut self.tables)?;
+        let side = self.side_of(&view);
+        let view = view.with_side(side);
         if view.settings().strict_quorum {
             return Ok(view);
         }
-        Ok(view.with_fallback(info, members))
+        Ok(view.with_fallback(self.info(), self.members()))
+    }
+
+    fn side_of(&self, view: &ClusterView) -> Side {
+        let may_serve = |node| self.is_up(node) || self.lost.contains_key(&node);
+        let electorate =
+            self.rings().map_or_else(|| vec![self.me()], |rings| rings.electorate(may_serve));
+        let facts = |node| {
+            let info = if node == self.me() { Some(self.info()) } else { self.last_info(node) };
+            let known = info.map(|info| MemberFacts {
+                serves_since: info.serves_since,
+                client: info.client.clone(),
+            });
+            known.or_else(|| self.lost.get(&node).cloned()).unwrap_or_default()
+        };
+        Side::new(view, &electorate, self.lost_nodes(), facts, self.detection_time)
     }
 
     pub(crate) fn me(&self) -> NodeId {

@@ -60,7 +60,12 @@ impl Reconciler {
         self.known.membership_mut().set_dismissed(dismissed);
         let changes =
             self.known.membership_mut().forget_expired(now, || self.store.stats().total_items);
-        self.apply_member_changes(changes, out)
+        self.apply_member_changes(changes, out)?;
+        // A dismissal may leave the survivors a majority.
+        if self.known.lost_nodes().ne(self.status.lost_nodes().into_keys()) {
+            self.publish(out)?;
+        }
+        Ok(())
     }
 
     fn apply_member_changes(

@@ -236,6 +236,7 @@ impl Reconciler {
     pub(crate) fn publish(&mut self, out: &mut EffectQueue) -> Result<(), RingError> {
         self.view.update_write_quorum(self.write_quorum(), &self.known, out);
         self.view.update_partition_claim(&self.known, out);
+        self.known.set_lost(self.status.lost_nodes());
         let view = self.known.build_view()?;
         self.takeover.hold_back(&self.fallback.update(&view, self.known.me()));
         self.recover(out, |recovery, situation| recovery.prepare_for(&view, situation));

@@ -10,13 +10,13 @@ use crate::roster::ClientRoster;
 use crate::transmit::ControlNotice;
 use ringcached_calls::{ClusterOverview, OverviewCell};
 use ringcached_cluster::{
-    Cause, Member, MemberChange, MemberChangeKind, NodeInfo, NodeState, RingState,
+    Cause, Member, MemberChange, MemberChangeKind, MemberFacts, NodeInfo, NodeState, RingState,
 };
 use ringcached_replication::ClusterClock;
 use ringcached_report::{Departure, Fate};
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::{Arc, Mutex};
 
@@ -128,6 +128,10 @@ impl StatusBoard {
             tell(known.membership().live_others(), &departures, out);
         }
         departures.dismissed()
+    }
+
+    pub(crate) fn lost_nodes(&self) -> BTreeMap<NodeId, MemberFacts> {
+        self.departures.locked().lost()
     }
 
     pub(crate) fn send_departures(&self, to: NodeId, out: &mut EffectQueue) {

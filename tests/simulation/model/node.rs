@@ -421,6 +421,7 @@ impl ModelNode {
             live,
             // Either is safe, whatever has become of a node. This tries both.
             ended: [id(0), id(2)].into(),
+            lost: [].into(),
             is_established: self.is_established(),
             is_late,
             has_majority: self.has_majority(me, self.live_set()),

@@ -1,0 +1,94 @@
+//! What a node tells its proxies about its side of the cluster, so that they can keep to one side of a
+//! partition.
+
+use crate::{ClusterView, Quorum};
+use ringcached_ring::{KeyHash, NodeId};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The nodes that a view lets serve, and those that writes go without.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Side {
+    members: Box<[SideMember]>,
+    has_majority: bool,
+    detection_time: Duration,
+    fingerprint: u64,
+}
+
+/// A node that serves, or is missed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SideMember {
+    /// Its ID.
+    pub node: NodeId,
+    /// Whether the view lets it serve.
+    pub serves: bool,
+    /// When it last began to serve, at the latest. A node catches up before each such term of service.
+    pub serves_since: u64,
+    /// Its address for clients, or nothing if that is unknown.
+    pub client: Box<str>,
+}
+
+/// What is known of a node apart from the view.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberFacts {
+    /// See [`SideMember::serves_since`].
+    pub serves_since: u64,
+    /// See [`SideMember::client`].
+    pub client: Box<str>,
+}
+
+impl Side {
+    /// The side of a view. It has a majority if more than half of the `electorate` serves, and also misses
+    /// the `lost` nodes, which have left the ring but may still be running.
+    #[must_use]
+    pub fn new(
+        view: &ClusterView,
+        electorate: &[NodeId],
+        lost: impl Iterator<Item = NodeId>,
+        facts: impl Fn(NodeId) -> MemberFacts,
+        detection_time: Duration,
+    ) -> Self {
+        let roster = view.roster();
+        let owners: BTreeSet<_> = roster.on_read_ring().map(|index| view.node(index)).collect();
+        let serves = |node| owners.contains(&node) && view.executes(node);
+        // A node that executes outside the ring is about to enter it, and has caught up.
+        let former = electorate.iter().copied().chain(lost).filter(|&node| !view.executes(node));
+        let nodes: BTreeSet<_> = owners.iter().copied().chain(former).collect();
+        let member = |node| {
+            let MemberFacts { serves_since, client } = facts(node);
+            SideMember { node, serves: serves(node), serves_since, client }
+        };
+        let members: Box<[_]> = nodes.into_iter().map(member).collect();
+        let has_majority = Quorum::among(electorate.iter().copied(), serves).is_more_than_half();
+        let fingerprint = members.iter().fold(u64::from(has_majority), |hash, member| {
+            let words = [member.node.0, member.serves_since, member.serves.into()];
+            KeyHash::new(hash, words.map(u64::to_le_bytes).as_flattened()).0
+        });
+        Self { members, has_majority, detection_time, fingerprint }
+    }
+
+    /// In the order of their IDs.
+    #[must_use]
+    pub fn members(&self) -> &[SideMember] {
+        &self.members
+    }
+
+    /// Whether no other side can have a majority too. Neither half of an even split has one.
+    #[must_use]
+    pub fn has_majority(&self) -> bool {
+        self.has_majority
+    }
+
+    /// How long a node takes to notice that it is cut off.
+    #[must_use]
+    pub fn detection_time(&self) -> Duration {
+        self.detection_time
+    }
+
+    /// Changes whenever a member's state or the majority does.
+    #[inline]
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+}
