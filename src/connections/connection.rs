@@ -19,7 +19,7 @@ use super::handler::DetachedHandler;
 use super::inbox::{ArrivingConnection, MovedConnection};
 use super::permits::TOO_MANY;
 use super::record::{CloseReason, ConnectionPhase, ConnectionSignal};
-use super::stream::{Stream, has_hung_up, has_input, poll_send, poll_sent};
+use super::stream::{Stream, has_hung_up, has_input, poll_hung_up, poll_send, poll_sent};
 use super::suspended::{ResumedState, SuspendedConnection};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, FORWARDED_COPIES, Next, Output, Pause, Progress, SocketState};
@@ -246,6 +246,9 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             }
             if self.poll_unsent(cx)?.is_pending() && !self.is_finishing_for_suspension() {
                 return Poll::Pending;
+            }
+            if self.handler.watches_for_hang_up() && poll_hung_up(self.stream.socket(), cx) {
+                self.handler.client_hung_up();
             }
             let outcome = match self.step {
                 ConnectionStep::Close => return self.poll_close(cx),

@@ -37,6 +37,15 @@ pub trait ConnectionHandler {
         let _ = look;
     }
 
+    /// Whether the handler waits for replies, and has to hear if the client closes its side meanwhile.
+    fn watches_for_hang_up(&self) -> bool {
+        false
+    }
+
+    /// Tells that it has. If the client has sent further input, that may only be noticed when the task is next
+    /// woken. It may still read.
+    fn client_hung_up(&mut self) {}
+
     /// The size of the incomplete request in `input`, if its start tells that. The connection only
     /// asks when memory is short.
     fn request_bytes(&self, input: &[u8]) -> Option<usize> {

@@ -65,6 +65,11 @@ pub(super) fn has_hung_up(socket: &TcpStream) -> bool {
     matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
 }
 
+/// Like [`has_hung_up`], but has the task woken when that changes, unless input is waiting already.
+pub(super) fn poll_hung_up(socket: &TcpStream, cx: &mut Context<'_>) -> bool {
+    socket.poll_read_ready(cx).is_ready() && has_hung_up(socket)
+}
+
 /// Waits until the kernel has sent all written bytes. If the socket is closed before and the client
 /// sends more, the rest is lost.
 pub(super) fn poll_sent(socket: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
