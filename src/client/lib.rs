@@ -32,11 +32,12 @@
 //! In a cluster, reads go to another node within 60 ms, and writes are finished through another node. Each
 //! takes effect at most once, and none after the timeout. If a `set` or a `delete` fails all the same, the
 //! client removes its key as soon as it can, and reads of the key miss until then. Other writes fail with
-//! [`ClientError::Unconfirmed`] if a node may have executed them.
+//! [`ClientError::Unconfirmed`] if a node may have executed them. An `add` or a lock that fails, or whose future
+//! is dropped, is undone.
 //!
-//! In a partition, the client uses one side at a time, the larger one if it can. If it has to change sides, it
-//! removes the keys that it has written on the old one. It has room for about 100,000 pending removals, which
-//! end with the process.
+//! In a partition, the client uses the majority if it can reach it, and never reads from nodes that lack its
+//! writes. If it leaves a side without a majority, it removes the keys that it has written there. It can keep
+//! about 100,000 pending removals, which end with the process.
 //!
 //! With plain memcacheds, reads, `set`, `touch` and `delete` are sent again until the timeout.
 //!
@@ -76,8 +77,9 @@ pub use tokio_rustls::rustls;
 pub mod internal {
     pub use crate::builder::as_operator;
     pub use crate::cluster::{
-        AnsweredValue, BatchPace, ClusterClient, ClusterStatus, DispatchCounts, FlushOutcome,
-        PendingBatch, ReplyRoom, RequestAnswer, RequestSet, SavedClient,
+        AnsweredValue, BatchPace, ClusterClient, ClusterStatus, Dispatch, DispatchCounts,
+        DispatchPolicy, FlushInFlight, FlushOutcome, JournalUpdate, LinkInput, LinkKind,
+        PendingBatch, ReplyRoom, RequestAnswer, RequestSet, SavedClient, StateJournal, TICK_MS,
     };
     pub use crate::embedded::{EmbeddedNode, embedded_client};
     pub use crate::key_dump::{DumpedKey, KeyDump};

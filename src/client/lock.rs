@@ -145,7 +145,7 @@ impl Client {
         let token = match self.send(key, Repeat::IfNotSent, write).await {
             Ok(MetaReply { status: ReplyStatus::Done, version, .. }) => version,
             Ok(_) => return Ok(None),
-            // The node may have stored the item before it failed.
+            // memcached may have stored the item before it failed. A cluster undoes that, and misses here.
             Err(why @ ClientError::Unconfirmed(_)) => match self.get_versioned(&name).await? {
                 Some(item) if item.value == holder.as_bytes() => item.version,
                 Some(_) => return Ok(None),

@@ -53,7 +53,7 @@ fn all(proxy: &Proxy, sums: &Sums) -> Vec<ProxyFigure> {
         ("writes_retried", "writes_retried_total", "Writes that were finished through another node", Counter, counts.writes_retried),
         ("reads_hidden", "reads_hidden_total", "Reads that missed because their key had yet to be removed", Counter, counts.reads_hidden),
         ("removals_pending", "removals_pending", "Keys and prefixes that the proxy has yet to remove", Gauge, cluster.pending_removals as u64),
-        ("removals_done", "removals_total", "Keys that were removed because their write had failed", Counter, counts.keys_removed),
+        ("removals_done", "removals_total", "Keys that were cleaned up because their write had failed", Counter, counts.keys_removed),
         ("removals_dropped", "removals_dropped_total", "Failed writes that there was no room to remember; their old values may be served", Counter, cluster.dropped_removals),
         ("side_changes", "side_changes_total", "Moves to another side of a partition", Counter, counts.side_changes),
     ]

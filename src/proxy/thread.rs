@@ -24,6 +24,10 @@ const HEARTBEAT: Duration = Duration::from_millis(100);
 /// After a stall, a thread takes this long to read what has waited in its sockets.
 const CATCH_UP: Duration = Duration::from_millis(50);
 
+/// A write that has waited this long, for memory or through a stall, is refused as it is by a node. Its client
+/// may have given up without closing the connection, and written a newer value elsewhere.
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
+
 /// The limits of a node with default options, for the time until one has answered.
 const DEFAULT_LIMITS: NodeLimits = NodeLimits { payload_bytes_max: 1 << 20, cas_enabled: true };
 
@@ -40,11 +44,11 @@ pub struct ProxyThread {
     /// Large replies wait for memory in turn.
     memory_queue: Mutex<()>,
     limits: Cell<Option<NodeLimits>>,
-    /// When the thread last ran, and until when it is reading requests from the time of a stall.
+    /// When the thread last ran.
     alive_at: Cell<Timestamp>,
-    catching_up_until: Cell<Timestamp>,
-    /// Until when it is reading requests that have waited through a long upgrade.
-    resuming_until: Timestamp,
+    /// Until when it is reading requests that have waited through a stall or a long upgrade, and whether that
+    /// was so long that their writes are refused.
+    behind_until: Cell<(Timestamp, bool)>,
     #[expect(clippy::vec_box, reason = "a session keeps its batch in that box")]
     spare_batches: RefCell<Vec<Box<ProxyBatch>>>,
 }
@@ -70,8 +74,7 @@ impl ProxyThread {
             memory_queue: Mutex::default(),
             limits: Cell::default(),
             alive_at: Cell::new(now),
-            catching_up_until: Cell::default(),
-            resuming_until: if was_long { now + CATCH_UP } else { Timestamp::default() },
+            behind_until: Cell::new((if was_long { now + CATCH_UP } else { now }, false)),
             spare_batches: RefCell::default(),
         })
     }
@@ -89,7 +92,7 @@ impl ProxyThread {
         let heartbeat = async {
             loop {
                 sleep(HEARTBEAT).await;
-                self.is_catching_up(self.client().now());
+                self.is_behind(self.client().now());
                 self.limits.set(self.client().limits());
             }
         };
@@ -124,26 +127,36 @@ impl ProxyThread {
         self.limits.get().or_else(|| self.client().limits()).unwrap_or(DEFAULT_LIMITS)
     }
 
-    /// Whether the requests that are read now may have waited through a stall of this thread. Their clients
+    /// Whether the requests that are read now may have waited through a stall or a long upgrade. Their clients
     /// may have given up on them, and written newer values on other connections.
     #[inline]
-    pub(crate) fn is_catching_up(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_behind(&self, now: Timestamp) -> bool {
         let pause = now.since(self.alive_at.replace(now));
-        if pause > HEARTBEAT + self.deadline() {
-            self.catching_up_until.set(now + CATCH_UP);
-            warn!(
-                "the proxy did not run for {} ms, so it refuses the writes that have waited, and removes \
-                 their keys",
-                pause.as_millis()
-            );
+        if pause > HEARTBEAT + CATCH_UP {
+            self.record_stall(pause, now);
         }
-        now < self.catching_up_until.get()
+        now < self.behind_until.get().0
     }
 
-    /// Whether the requests that are read now may have waited through a stall or a long upgrade.
+    #[cold]
+    fn record_stall(&self, pause: Duration, now: Timestamp) {
+        let is_too_long = pause >= PAUSE_MAX.max(HEARTBEAT + self.deadline());
+        self.behind_until.set((now + CATCH_UP, is_too_long));
+        let ms = pause.as_millis();
+        if is_too_long {
+            warn!(
+                "the proxy did not run for {ms} ms, so it refuses the writes that have waited, and removes \
+                 their keys"
+            );
+        } else if pause > HEARTBEAT + self.deadline() {
+            warn!("the proxy did not run for {ms} ms, so some of its clients may have timed out");
+        }
+    }
+
+    /// Whether the writes that are read now have to be refused, even if their clients are still connected.
     #[inline]
-    pub(crate) fn is_behind(&self, now: Timestamp) -> bool {
-        self.is_catching_up(now) || now < self.resuming_until
+    pub(crate) fn has_expired_input(&self, now: Timestamp) -> bool {
+        self.is_behind(now) && self.behind_until.get().1
     }
 
     /// Whether a client may be about to give up after such a wait.

@@ -13,7 +13,7 @@ use crate::{ActiveUser, Allowance, LoginResult, Password, Rights, User, Users};
 use login::{Login, credentials};
 use permissions::Denial;
 use ringcached_connections::{ClientAddress, Output};
-use ringcached_protocol::item::{Get, Op, Request, Wanted};
+use ringcached_protocol::item::{Get, Op, Request, UriEncoded, Wanted};
 use ringcached_protocol::memcache::binary::{
     BinaryRequest, HEADER_BYTES, Status, Verb, reply as binary,
 };
@@ -281,6 +281,30 @@ impl Gate {
             self.rights().and_then(|rights| permissions::denial_of_request(rights, request));
         let Some(denial) = denial else { return true };
         self.report_denial(client, ReplyFormat::Mux(format).command_name(request), denial);
+        format.write(MuxResult::Denied(&self.denial_line(denial)), out.bytes());
+        false
+    }
+
+    /// Like [`Self::admits`], for a flush of the keys with this prefix, which may be empty.
+    pub fn admits_flush(
+        &self,
+        client: impl GateClient,
+        prefix: &[u8],
+        format: MuxFormat,
+        out: &mut Output,
+    ) -> bool {
+        if self.exceeds_limit(client, || 1).is_some() {
+            format.write(MuxResult::RateLimited, out.bytes());
+            return false;
+        }
+        let encoded = UriEncoded(prefix).to_string();
+        let (name, command) = match prefix {
+            [] => ("flush_all", AdminCommand::FlushAll { delay: None, noreply: false }),
+            _ => ("flush_prefix", AdminCommand::FlushPrefix(encoded.as_bytes())),
+        };
+        let denial = |rights| permissions::denial(rights, &Command::Admin(command), None);
+        let Some(denial) = self.rights().and_then(denial) else { return true };
+        self.report_denial(client, name, denial);
         format.write(MuxResult::Denied(&self.denial_line(denial)), out.bytes());
         false
     }

@@ -1,14 +1,12 @@
 //! Moves the frames of one link between its socket and the [`Dispatch`](super::dispatch::Dispatch).
 
 use super::ClusterClient;
-use super::dispatch::FrameBody;
-use super::peer::{LinkKind, NodePeer, OpenContact};
-use super::requests::COPIED_VALUE_BYTES_MAX;
+use super::peer::LinkKind;
 use crate::ClientError;
 use crate::node::{ByteStream, ServerNode};
 use crate::reply::{MetaReply, invalid};
 use bytes::{Buf, BytesMut};
-use ringcached_protocol::mux::{InvalidFrame, MUX_VERSION, MuxFrame, MuxReply};
+use ringcached_protocol::mux::{InvalidFrame, MUX_VERSION};
 use ringcached_sync::Locked;
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -92,7 +90,8 @@ impl LinkDriver<'_> {
         loop {
             let (pings, long_value) = {
                 let mut dispatch = client.dispatch();
-                let pings = self.is_ping_due(dispatch.peer_mut(peer));
+                let pings =
+                    kind == LinkKind::Main && dispatch.peer_mut(peer).link(kind).is_ping_due();
                 (pings, dispatch.fill(peer, kind, client.now(), &mut out))
             };
             if out.is_empty() {
@@ -121,19 +120,16 @@ impl LinkDriver<'_> {
         }
     }
 
-    fn is_ping_due(&self, node: &NodePeer) -> bool {
-        self.kind == LinkKind::Main && node.open().is_some_and(OpenContact::is_ping_due)
-    }
-
     /// Waits for something to send, and lets the other tasks of this thread add to it. A packet costs a node
     /// several times as much as a request. No timer is involved, so an idle thread goes on at once.
     async fn wait_for_output(&self) {
         poll_fn(|context| {
             self.client.with_peer(self.peer, |node| {
-                if self.is_ping_due(node) || node.link(self.kind).has_unsent() {
+                let link = node.link(self.kind);
+                if link.is_ping_due() || link.has_unsent() && link.is_greeted() {
                     return Poll::Ready(());
                 }
-                node.link(self.kind).set_writer(context.waker());
+                link.set_writer(context.waker());
                 Poll::Pending
             })
         })
@@ -173,28 +169,12 @@ impl LinkDriver<'_> {
         if input.is_empty() {
             return Ok(0);
         }
-        let now = client.now();
-        let mut dispatch = client.dispatch();
-        if kind == LinkKind::Main {
-            dispatch.hear(peer, now);
+        let taken = client.dispatch().handle_input(peer, kind, input, client.now())?;
+        if taken.has_view {
+            client.0.has_new_view.notify_one();
+            client.0.has_new_peers.notify_one();
         }
-        while let Some(frame) = MuxFrame::<MuxReply<'_>>::parse(input)? {
-            let frame_len = frame.head_len + frame.body_len;
-            let Some(body) = frame.body(input) else { return Ok(frame_len - input.len()) };
-            if matches!(frame.head, MuxReply::View { .. }) {
-                client.0.has_new_view.notify_one();
-            }
-            if body.len() <= COPIED_VALUE_BYTES_MAX {
-                dispatch.receive(peer, kind, frame.head, FrameBody::Borrowed(body), now)?;
-                input.advance(frame_len);
-            } else {
-                let whole = input.split_to(frame_len).freeze();
-                let frame = MuxFrame::<MuxReply<'_>>::parse(&whole)?.ok_or(InvalidFrame)?;
-                let body = FrameBody::Owned(whole.slice(frame.head_len..));
-                dispatch.receive(peer, kind, frame.head, body, now)?;
-            }
-        }
-        Ok(0)
+        Ok(taken.missing_bytes)
     }
 }
 

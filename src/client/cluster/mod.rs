@@ -4,11 +4,12 @@
 //! | concern | module |
 //! |---|---|
 //! | a caller's requests and their answers | `requests` |
-//! | retries, deadlines and failed writes | `dispatch` |
+//! | retries, deadlines, flushes and failed writes | `dispatch` |
 //! | which node gets a request | `peers`, `hot` |
 //! | which nodes to trust in a partition | `side` |
 //! | one node's links, clock and silence | `peer` |
-//! | the keys that have yet to be removed | `removals` |
+//! | what has yet to be removed | `pending` |
+//! | what has to outlive the process | `ledger` |
 //! | sockets and timers | `link`, `tasks` |
 //! | the commands of [`Client`](crate::Client) | `running` |
 //!
@@ -16,31 +17,36 @@
 
 mod dispatch;
 mod hot;
+mod ledger;
 mod link;
 mod peer;
 mod peers;
-mod removals;
+mod pending;
 mod requests;
 mod running;
 mod side;
 mod tasks;
 
-pub use dispatch::{BatchPace, DispatchCounts};
+pub use dispatch::{
+    BatchPace, Dispatch, DispatchCounts, DispatchPolicy, FlushOutcome, LinkInput, TICK_MS,
+};
+pub use ledger::JournalUpdate;
+pub use peer::LinkKind;
 pub use requests::{AnsweredValue, ReplyRoom, RequestAnswer, RequestSet};
 pub(crate) use running::RunningCluster;
 
 use crate::node::{ByteStream, Options, ServerNode};
-use crate::reply::ReplyStatus;
 use crate::request::random;
 use crate::ring::ClusterRing;
 use crate::{ClientBuilder, ClientError};
 use bincode::{Decode, Encode};
-use dispatch::{Dispatch, DispatchPolicy, OwedWrites};
 use peer::NodePeer;
-use ringcached_protocol::item::{Timestamp, UriEncoded};
+use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::mux::{MuxRequest, NodeLimits};
 use ringcached_ring::{Ring, ZoneId};
 use ringcached_sync::Locked;
+use std::fmt;
+use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -50,7 +56,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// Once one node can be used, the start waits this long for the others.
-const START_PATIENCE: Duration = Duration::from_millis(200);
+const START_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Sends requests to the nodes of a cluster. Clones share everything.
 ///
@@ -60,7 +66,7 @@ pub struct ClusterClient(Arc<SharedClient>);
 
 #[derive(Debug)]
 struct SharedClient {
-    dispatch: Mutex<Dispatch>,
+    state: Mutex<ClientState>,
     options: Arc<Options>,
     /// As the user has given them.
     seeds: Vec<String>,
@@ -79,6 +85,29 @@ struct SharedClient {
     report: Mutex<Arc<[u8]>>,
     /// The last answer to `stats ring` or `stats ring nodes`.
     ring_text: Mutex<String>,
+}
+
+struct ClientState {
+    dispatch: Dispatch,
+    journal: Option<Box<dyn StateJournal>>,
+}
+
+/// Keeps what a client has to remember for a successor, in case its process crashes.
+pub trait StateJournal: Send {
+    /// Adds a batch of records.
+    fn append(&mut self, records: &[u8]);
+
+    /// Replaces all batches by this one. It is empty if there is nothing to remember.
+    fn replace(&mut self, records: &[u8]);
+
+    /// Reads a clock that never jumps, and that the successor has too.
+    fn now_ms(&self) -> u64;
+}
+
+/// The locked [`Dispatch`]. Its changes reach the journal before any caller can take an answer that relies on them.
+struct DispatchGuard<'a> {
+    state: MutexGuard<'a, ClientState>,
+    client: &'a ClusterClient,
 }
 
 /// How a client stands.
@@ -100,23 +129,10 @@ pub struct ClusterStatus {
     pub counts: DispatchCounts,
 }
 
-/// What has become of a flush.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FlushOutcome {
-    /// All live nodes have it.
-    Done,
-    /// A node has refused it with this line. Nothing was flushed.
-    Refused(String),
-    /// It has failed, and is carried out as soon as possible. Its keys miss until then.
-    Owed,
-}
-
 /// What a client's successor needs to take its place.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct SavedClient {
-    owed: OwedWrites,
-    /// The client's clock when this was saved.
-    now_ms: u64,
+    records: Vec<u8>,
     ring_text: String,
     /// The ring that the text is about, which it need not contain.
     ring_bytes: Vec<u8>,
@@ -129,6 +145,14 @@ pub struct PendingBatch {
     client: ClusterClient,
     /// None once the requests have come back.
     slot: Option<usize>,
+}
+
+/// A flush that is under way. If this is dropped, it is finished all the same.
+#[derive(Debug)]
+#[must_use]
+pub struct FlushInFlight {
+    client: ClusterClient,
+    serial: u64,
 }
 
 impl ClusterClient {
@@ -148,7 +172,10 @@ impl ClusterClient {
             zone: options.zone.as_deref().map(ZoneId::from_name),
         };
         let client = Self(Arc::new(SharedClient {
-            dispatch: Mutex::new(Dispatch::new(policy, random(), now)),
+            state: Mutex::new(ClientState {
+                dispatch: Dispatch::new(policy, random(), now),
+                journal: None,
+            }),
             options: Arc::clone(options),
             seeds,
             started: (Instant::now(), now),
@@ -173,8 +200,8 @@ impl ClusterClient {
     }
 
     #[inline]
-    fn dispatch(&self) -> MutexGuard<'_, Dispatch> {
-        self.0.dispatch.locked()
+    fn dispatch(&self) -> DispatchGuard<'_> {
+        DispatchGuard { state: self.0.state.locked(), client: self }
     }
 
     /// Sends requests, whose deadline begins now.
@@ -198,63 +225,10 @@ impl ClusterClient {
     }
 
     /// Flushes the keys with a prefix, which may be empty, at this time of the client's clock.
-    pub async fn flush(&self, prefix: &[u8], due: Timestamp) -> FlushOutcome {
-        let outcome = self.try_flush(prefix, due).await;
-        if outcome == FlushOutcome::Owed {
-            self.dispatch().removals_mut().add_flush(prefix, due);
-            self.wake_ticks();
-        }
-        outcome
-    }
-
-    async fn try_flush(&self, prefix: &[u8], due: Timestamp) -> FlushOutcome {
-        let command = if prefix.is_empty() {
-            // The delay ends at the start of its last second.
-            let left_s = due.since(self.now()).as_millis().div_ceil(1000) as u64;
-            let absolute = u64::from(due.unix_s()) + 1;
-            match left_s {
-                0 => "flush_all".to_owned(),
-                1..crate::request::RELATIVE_S_MAX => format!("flush_all {}", left_s + 1),
-                _ => format!("flush_all {absolute}"),
-            }
-        } else {
-            format!("flush_prefix {}", UriEncoded(prefix))
-        };
-        let until = Instant::now() + self.0.options.timeout;
-        loop {
-            let (spokesman, may_answer) = {
-                let dispatch = self.dispatch();
-                let spokesman = dispatch.peers().spokesman();
-                let spokesman = spokesman.map(|(server, open)| (Arc::clone(server), open.node()));
-                (
-                    spokesman,
-                    dispatch.peers().may_answer_within(self.0.options.timeout.as_millis() as u64),
-                )
-            };
-            let left = until.saturating_duration_since(Instant::now());
-            if !may_answer || left.is_zero() {
-                return FlushOutcome::Owed;
-            }
-            if let Some((server, node)) = spokesman {
-                match timeout(left, server.command(&command))
-                    .await
-                    .map(|reply| Ok::<_, ClientError>(reply?.status))
-                {
-                    Ok(Ok(ReplyStatus::Refused(line)))
-                        if !line.starts_with("SERVER_ERROR") || line.contains("too many") =>
-                    {
-                        return FlushOutcome::Refused(line);
-                    }
-                    Ok(Ok(ReplyStatus::Refused(_))) | Err(_) => return FlushOutcome::Owed,
-                    Ok(Ok(_)) => {
-                        self.dispatch().record_flush(node, prefix, due);
-                        return FlushOutcome::Done;
-                    }
-                    Ok(Err(_)) => {}
-                }
-            }
-            sleep(Duration::from_millis(dispatch::TICK_MS)).await;
-        }
+    pub fn flush(&self, prefix: &[u8], due: Timestamp) -> FlushInFlight {
+        let serial = self.dispatch().submit_flush(prefix, due, self.now());
+        self.wake_ticks();
+        FlushInFlight { client: self.clone(), serial }
     }
 
     /// Opens a plain connection to one of the nodes in use, and logs in.
@@ -262,14 +236,14 @@ impl ClusterClient {
     /// # Errors
     /// If no node can be reached within the deadline.
     pub async fn open_stream(&self) -> Result<Box<dyn ByteStream>, ClientError> {
-        let spokesman =
-            || self.dispatch().peers().spokesman().map(|(server, _)| Arc::clone(server));
+        let informant =
+            || self.dispatch().peers().informant().map(|node| self.server_at(&node.address));
         let opened = async {
             // The links are still being opened just after a start or an upgrade.
-            while spokesman().is_none() && self.dispatch().peers().may_answer_within(0) {
+            while informant().is_none() && self.dispatch().peers().may_answer_within(0) {
                 sleep(Duration::from_millis(1)).await;
             }
-            spokesman().ok_or_else(|| self.last_error())?.open_stream().await
+            informant().ok_or_else(|| self.last_error())?.open_stream().await
         };
         timeout(self.0.options.timeout, opened).await.map_err(|_| ClientError::TimedOut)?
     }
@@ -277,9 +251,9 @@ impl ClusterClient {
     /// Waits until requests can go to their owners, but not for long if some nodes don't answer.
     ///
     /// # Errors
-    /// If no node can be used within `patience`, or all have refused.
-    pub async fn wait_until_linked(&self, patience: Duration) -> Result<(), ClientError> {
-        let until = Instant::now() + patience;
+    /// If no node can be used within `limit`, or all have refused.
+    pub async fn wait_until_linked(&self, limit: Duration) -> Result<(), ClientError> {
+        let until = Instant::now() + limit;
         let mut usable_since = None;
         loop {
             let (is_usable, is_pending, lacks_ring) = {
@@ -291,7 +265,7 @@ impl ClusterClient {
             };
             if is_usable {
                 let waited = usable_since.get_or_insert_with(Instant::now).elapsed();
-                if !is_pending && !lacks_ring || waited >= START_PATIENCE {
+                if !is_pending && !lacks_ring || waited >= START_TIMEOUT {
                     return Ok(());
                 }
             } else if Instant::now() >= until || !is_pending && self.last_error().is_lasting() {
@@ -316,8 +290,8 @@ impl ClusterClient {
         ClusterStatus {
             nodes: peers.ring().map_or(0, |ring| ring.view().nodes().len()).max(nodes_in_use),
             nodes_in_use,
-            pending_removals: dispatch.removals().len(),
-            dropped_removals: dispatch.removals().dropped(),
+            pending_removals: dispatch.pending().len(),
+            dropped_removals: dispatch.pending().dropped(),
             is_strict: dispatch.is_strict(),
             limits: dispatch.limits(),
             counts: dispatch.counts(),
@@ -353,23 +327,39 @@ impl ClusterClient {
     /// none, this client can go on.
     #[must_use]
     pub fn save(&self) -> SavedClient {
-        let now = self.now();
-        let owed = self.dispatch().hand_over(now);
+        let records = self.dispatch().hand_over(self.now());
         let ring_text = self.0.ring_text.locked().clone();
         let ring_bytes = self.ring().map(|ring| ring.to_bytes()).unwrap_or_default();
-        SavedClient { owed, now_ms: now.unix_ms(), ring_text, ring_bytes }
+        SavedClient { records, ring_text, ring_bytes }
     }
 
     /// Takes over what a predecessor has just [saved](Self::save). Its ring counts if this client has found none.
     pub fn restore(&self, saved: SavedClient) {
-        let shift_ms = self.now().unix_ms().wrapping_sub(saved.now_ms) as i64;
-        self.dispatch().inherit(saved.owed, shift_ms);
+        self.replay([&*saved.records].into_iter(), Some(0));
         if self.ring().is_none()
             && let Ok(ring) = Ring::from_bytes(&saved.ring_bytes)
             && let Some(ring) = ClusterRing::read_nodes(&saved.ring_text, &ring)
         {
             self.set_ring(ring, saved.ring_text);
         }
+    }
+
+    /// Takes over the batches that a predecessor has left in its [journal](StateJournal). `now_ms` is the time
+    /// of the journal's clock, unless that has restarted since.
+    pub fn replay<'a>(&self, batches: impl Iterator<Item = &'a [u8]>, now_ms: Option<u64>) {
+        let now = self.now();
+        let mut dispatch = self.dispatch();
+        batches.for_each(|batch| dispatch.restore(batch, now, now_ms));
+        dispatch.end_restore(now);
+        drop(dispatch);
+        self.wake_ticks();
+    }
+
+    /// Keeps all that has to be remembered in this journal from now on, or in none. Its content is replaced.
+    pub fn set_journal(&self, journal: Option<Box<dyn StateJournal>>) {
+        let mut guard = self.dispatch();
+        guard.set_journaling(journal.is_some());
+        guard.state.journal = journal;
     }
 
     fn ring(&self) -> Option<Ring> {
@@ -381,36 +371,69 @@ impl ClusterClient {
         let seed = ring.ring().layout().seed;
         if *self.0.options.ring_seed.get_or_init(|| seed) == seed {
             *self.0.ring_text.locked() = text;
-            self.change_addresses(|peers| peers.set_ring(ring));
+            self.dispatch().set_ring(ring, self.now());
+            self.0.has_new_peers.notify_one();
         }
     }
 
     fn set_seeds(&self, seeds: Vec<String>) {
-        self.change_addresses(|peers| peers.set_seeds(seeds));
+        self.dispatch().set_seeds(seeds, self.now());
+        self.0.has_new_peers.notify_one();
     }
 
-    fn change_addresses(&self, change: impl FnOnce(&mut peers::NodePeers)) {
+    fn server_at(&self, address: &str) -> Arc<ServerNode> {
         // The ring has IP addresses, for which there may be no certificates.
         let tls_name = self.0.seeds.first().map(|seed| crate::node::host_of(seed));
         let tls_name = tls_name.filter(|name| name.parse::<std::net::IpAddr>().is_err());
-        let server_at = |address: &str| {
-            let is_seed = self.0.seeds.iter().any(|seed| seed == address);
-            ServerNode::new(
-                address.to_owned(),
-                if is_seed { None } else { tls_name },
-                &self.0.options,
-            )
-        };
-        let change = |peers: &mut peers::NodePeers| {
-            change(peers);
-            peers.want_addresses(server_at);
-        };
-        self.dispatch().change_peers(change, self.now());
-        self.0.has_new_peers.notify_one();
+        let is_seed = self.0.seeds.iter().any(|seed| seed == address);
+        ServerNode::new(address.to_owned(), if is_seed { None } else { tls_name }, &self.0.options)
     }
 
     fn with_peer<R>(&self, peer: usize, read: impl FnOnce(&mut NodePeer) -> R) -> R {
         read(self.dispatch().peer_mut(peer))
+    }
+}
+
+impl Deref for DispatchGuard<'_> {
+    type Target = Dispatch;
+
+    #[inline]
+    fn deref(&self) -> &Dispatch {
+        &self.state.dispatch
+    }
+}
+
+impl DerefMut for DispatchGuard<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Dispatch {
+        &mut self.state.dispatch
+    }
+}
+
+impl Drop for DispatchGuard<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        let ClientState { dispatch, journal: Some(journal) } = &mut *self.state else { return };
+        match dispatch.take_update(|| (self.client.now(), journal.now_ms())) {
+            Some(JournalUpdate::Append(records)) => journal.append(&records),
+            Some(JournalUpdate::Replace(records)) => journal.replace(&records),
+            None => {}
+        }
+    }
+}
+
+impl fmt::Debug for ClientState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.dispatch.fmt(f)
+    }
+}
+
+impl PendingBatch {
+    /// Tells that the caller's own client has [hung up](Dispatch::hang_up).
+    pub fn hang_up(&self) {
+        if let Some(slot) = self.slot {
+            self.client.dispatch().hang_up(slot, self.client.now());
+        }
     }
 }
 
@@ -431,7 +454,21 @@ impl Future for PendingBatch {
 impl Drop for PendingBatch {
     fn drop(&mut self) {
         if let Some(slot) = self.slot {
-            self.client.dispatch().abandon(slot);
+            self.client.dispatch().abandon(slot, self.client.now());
         }
+    }
+}
+
+impl Future for FlushInFlight {
+    type Output = FlushOutcome;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<FlushOutcome> {
+        self.client.dispatch().poll_flush(self.serial, context.waker())
+    }
+}
+
+impl Drop for FlushInFlight {
+    fn drop(&mut self) {
+        self.client.dispatch().abandon_flush(self.serial, self.client.now());
     }
 }

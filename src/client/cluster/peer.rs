@@ -1,17 +1,23 @@
 //! What a client knows of the node at one address: its two links, its clock, and whether it answers.
 
-use super::side::ViewReport;
-use crate::node::ServerNode;
+use super::side::NodeView;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::Duration;
 
 /// An idle node is pinged this often, so that a change of its view is noticed.
 pub(super) const PING_PERIOD_MS: u64 = 1000;
 
-/// A node that owes replies is pinged after this long, to tell a slow write from a silent node.
+/// A node that cannot be used is pinged this often, because its view is probably about to change.
+const UNUSABLE_PING_PERIOD_MS: u64 = 50;
+
+/// A link is given up if it has been stuck for this long beyond the deadline.
+const STUCK_MS: u64 = 2000;
+
+/// A node with requests in flight is pinged after this long, to tell a slow write from a silent node.
 const QUIET_MS: u64 = 10;
 
 /// A node is silent if its pong is later than this, beyond two round trips. A busy machine may take that long
@@ -23,8 +29,10 @@ const ABSENT_MS: u64 = 1000;
 
 /// Which of a node's two connections. Large values have their own, so that they delay no small request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LinkKind {
+pub enum LinkKind {
+    /// It is always open, and tells whether the node answers.
     Main,
+    /// It is opened for the first large value.
     Bulk,
 }
 
@@ -36,36 +44,54 @@ pub(super) struct RequestRef {
     pub(super) number: usize,
 }
 
+/// What a link is asked to carry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Job {
+    Item(RequestRef),
+    /// The flush with this serial.
+    Flush(u64),
+}
+
 /// A request that has been sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentRequest {
-    pub(super) request: RequestRef,
+    pub(super) job: Job,
     /// The part of the client's shared memory that is kept for its value.
     pub(super) room_bytes: usize,
-    /// Whether it was sent as the removal that has to come before it.
-    pub(super) is_removal: bool,
+    /// The write whose cleanup was sent in its place, because that has to come first.
+    pub(super) cleanup: Option<u64>,
 }
 
 /// The requests on one connection.
 #[derive(Debug, Default)]
 pub(super) struct MuxLink {
     /// They are only encoded when the connection takes them, so an expired one holds no memory here.
-    unsent: VecDeque<RequestRef>,
+    unsent: VecDeque<Job>,
     /// From the oldest that has no reply on.
     sent: VecDeque<Option<SentRequest>>,
     first_number: u32,
     writer: Option<Waker>,
+    /// The view with which replies are being given. Behind a load balancer, each link may lead to another node.
+    pub(super) view: NodeView,
+    /// The serial of the last batch that may be answered with that view.
+    pub(super) last_batch: u64,
+    /// Whether the ledger already knows of a write that was acknowledged with that view.
+    pub(super) is_view_recorded: bool,
+    /// None until the node's hello.
+    ping: Option<PingState>,
+    /// The request that has waited longest, and since when, as of the last check.
+    oldest: Option<(u32, Timestamp)>,
 }
 
 impl MuxLink {
     #[inline]
-    pub(super) fn enqueue(&mut self, request: RequestRef) {
-        self.unsent.push_back(request);
+    pub(super) fn enqueue(&mut self, job: Job) {
+        self.unsent.push_back(job);
         self.wake_writer();
     }
 
     #[inline]
-    pub(super) fn next_unsent(&mut self) -> Option<RequestRef> {
+    pub(super) fn next_unsent(&mut self) -> Option<Job> {
         self.unsent.pop_front()
     }
 
@@ -90,9 +116,68 @@ impl MuxLink {
     /// Takes all requests, because the connection has ended.
     pub(super) fn take_all(&mut self) -> Vec<SentRequest> {
         let unsent = std::mem::take(&mut self.unsent).into_iter();
-        let unsent =
-            unsent.map(|request| SentRequest { request, room_bytes: 0, is_removal: false });
-        std::mem::take(&mut self.sent).into_iter().flatten().chain(unsent).collect()
+        let unsent = unsent.map(|job| SentRequest { job, room_bytes: 0, cleanup: None });
+        let all = std::mem::take(&mut self.sent).into_iter().flatten().chain(unsent).collect();
+        *self = Self { writer: self.writer.take(), ..Self::default() };
+        all
+    }
+
+    /// Records the node's hello. Returns false if there has been one before.
+    pub(super) fn greet(&mut self, node: u64) -> bool {
+        self.view.node = node;
+        self.wake_writer();
+        self.ping.replace(PingState::Due).is_none()
+    }
+
+    pub(super) fn is_greeted(&self) -> bool {
+        self.ping.is_some()
+    }
+
+    /// Has the link pinged, unless that is under way.
+    pub(super) fn ping(&mut self) {
+        if let Some(PingState::Answered(_)) = self.ping {
+            self.ping = Some(PingState::Due);
+            self.wake_writer();
+        }
+    }
+
+    /// Whether a ping is due or has no answer yet.
+    pub(super) fn awaits_pong(&self) -> bool {
+        matches!(self.ping, Some(PingState::Due | PingState::Sent(_)))
+    }
+
+    #[inline]
+    pub(super) fn is_ping_due(&self) -> bool {
+        self.ping == Some(PingState::Due)
+    }
+
+    /// Whether a ping has to be sent now.
+    #[inline]
+    pub(super) fn take_ping(&mut self, now: Timestamp) -> bool {
+        let is_due = self.is_ping_due();
+        if is_due {
+            self.ping = Some(PingState::Sent(now));
+        }
+        is_due
+    }
+
+    /// Returns when the ping was sent that a pong answers.
+    pub(super) fn hear_pong(&mut self) -> Option<Timestamp> {
+        let Some(PingState::Sent(sent)) = self.ping else { return None };
+        self.ping = Some(PingState::Answered(sent));
+        Some(sent)
+    }
+
+    fn was_pinged_before(&self, time: Timestamp) -> bool {
+        matches!(self.ping, Some(PingState::Answered(at)) if at <= time)
+    }
+
+    /// Whether one request has had no reply for this long. It has to be asked from time to time.
+    fn is_stuck(&mut self, limit_ms: u64, now: Timestamp) -> bool {
+        let number = (!self.is_idle()).then_some(self.first_number);
+        let known = self.oldest.filter(|&(oldest, _)| Some(oldest) == number);
+        self.oldest = known.or(number.map(|number| (number, now)));
+        self.oldest.is_some_and(|(_, since)| now > since.after_ms(limit_ms))
     }
 
     #[inline]
@@ -102,11 +187,6 @@ impl MuxLink {
 
     pub(super) fn is_idle(&self) -> bool {
         self.unsent.is_empty() && self.sent.is_empty()
-    }
-
-    /// The number of the request that has waited longest for its reply, or is next to be sent.
-    pub(super) fn oldest(&self) -> Option<u32> {
-        (!self.is_idle()).then_some(self.first_number)
     }
 
     pub(super) fn set_writer(&mut self, waker: &Waker) {
@@ -124,14 +204,15 @@ impl MuxLink {
 /// The node at one address.
 #[derive(Debug)]
 pub(super) struct NodePeer {
-    pub(super) server: Arc<ServerNode>,
+    pub(super) address: Arc<str>,
     pub(super) links: [MuxLink; 2],
     pub(super) contact: NodeContact,
     /// Whether the ring or a seed names this address.
     pub(super) is_wanted: bool,
-    /// Whether requests may go to it, and whether its acknowledgements count. Both follow from the side.
+    /// Whether requests may go to it, which follows from the side.
     pub(super) is_usable: bool,
-    pub(super) is_accepted: bool,
+    /// When the first attempt to connect began.
+    pub(super) tried_since: Timestamp,
 }
 
 /// How the main link stands.
@@ -147,23 +228,12 @@ pub(super) enum NodeContact {
 #[derive(Debug)]
 pub(super) struct OpenContact {
     node: NodeId,
-    view: NodeView,
     /// None until the first pong.
     clock: Option<ClockOffset>,
     round_trip_ms: u64,
-    ping: PingState,
     /// When anything last arrived, or the links were last seen idle.
     quiet_since: Timestamp,
     silence_ms: u64,
-}
-
-/// A node's view of the cluster.
-#[derive(Clone, Debug, Default)]
-pub(super) struct NodeView {
-    pub(super) fingerprint: u64,
-    pub(super) clock_ms: u64,
-    /// In ascending order.
-    pub(super) serving: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,14 +271,14 @@ impl ClockOffset {
 }
 
 impl NodePeer {
-    pub(super) fn new(server: Arc<ServerNode>) -> Self {
+    pub(super) fn new(address: &str, now: Timestamp) -> Self {
         Self {
-            server,
+            address: address.into(),
             links: Default::default(),
             contact: NodeContact::Untried,
             is_wanted: true,
             is_usable: false,
-            is_accepted: false,
+            tried_since: now,
         }
     }
 
@@ -250,19 +320,21 @@ impl NodePeer {
     }
 
     /// What the node has said, unless it cannot be reached.
-    pub(super) fn report(&self) -> Option<ViewReport<'_>> {
-        let open =
-            self.open().filter(|open| open.clock.is_some() && open.silence_ms < ABSENT_MS)?;
-        Some(ViewReport { node: open.node, serving: &open.view.serving })
+    pub(super) fn view(&self) -> Option<&NodeView> {
+        self.open().filter(|open| open.clock.is_some() && open.silence_ms < ABSENT_MS)?;
+        Some(&self.links[LinkKind::Main as usize].view)
     }
 
-    /// Has the node pinged, unless that is under way.
-    pub(super) fn ping(&mut self) {
-        if let Some(open) = self.open_mut()
-            && matches!(open.ping, PingState::Answered(_))
-        {
-            open.ping = PingState::Due;
-            self.link(LinkKind::Main).wake_writer();
+    /// Keeps a view for the replies that follow it on a link. If the main link's is older, it is outdated too.
+    pub(super) fn set_view(&mut self, kind: LinkKind, view: NodeView) {
+        let main = self.link(LinkKind::Main);
+        if view.node == main.view.node && view.clock_ms >= main.view.clock_ms {
+            main.view = view.clone();
+            main.is_view_recorded = false;
+        }
+        if kind == LinkKind::Bulk {
+            self.link(kind).view = view;
+            self.link(kind).is_view_recorded = false;
         }
     }
 
@@ -270,47 +342,48 @@ impl NodePeer {
     /// not run.
     pub(super) fn tick(&mut self, now: Timestamp, running_ms: u64) {
         let is_idle = self.is_idle();
-        let Some(open) = self.open_mut() else { return };
-        let PingState::Answered(pinged_at) = open.ping else {
+        let NodeContact::Open(open) = &mut self.contact else { return };
+        let [main, bulk] = &mut self.links;
+        let ago = |ms| now - Duration::from_millis(ms);
+        // A firewall forgets a connection that is silent for long.
+        if bulk.is_idle() && bulk.was_pinged_before(ago(PING_PERIOD_MS)) {
+            bulk.ping();
+        }
+        if main.awaits_pong() {
             open.silence_ms += running_ms.min(now.since(open.quiet_since).as_millis() as u64);
             return;
-        };
+        }
         if is_idle {
             open.quiet_since = now;
         }
-        if now >= open.quiet_since.after_ms(QUIET_MS) || now >= pinged_at.after_ms(PING_PERIOD_MS) {
+        let period_ms = if self.is_usable { PING_PERIOD_MS } else { UNUSABLE_PING_PERIOD_MS };
+        if open.quiet_since <= ago(QUIET_MS) || main.was_pinged_before(ago(period_ms)) {
             open.quiet_since = now;
-            self.ping();
+            main.ping();
         }
+    }
+
+    /// Whether a link has to be closed, because it no longer works or is no longer wanted.
+    pub(super) fn is_over(&mut self, kind: LinkKind, deadline_ms: u64, now: Timestamp) -> bool {
+        let limit_ms = deadline_ms + STUCK_MS;
+        let is_silent = self.open().is_none_or(|open| open.silence_ms > limit_ms);
+        let is_needless = !self.is_wanted && self.is_idle();
+        let link = self.link(kind);
+        // Closing an idle link costs nothing, so there is no need to wait for a slow pong.
+        let is_forgotten = kind == LinkKind::Bulk
+            && link.is_idle()
+            && matches!(link.ping, Some(PingState::Sent(at)) if now > at.after_ms(PING_PERIOD_MS / 2));
+        link.is_stuck(limit_ms, now) || is_silent || is_needless || is_forgotten
     }
 }
 
 impl OpenContact {
     pub(super) fn new(node: NodeId, now: Timestamp) -> Self {
-        Self {
-            node,
-            view: NodeView::default(),
-            clock: None,
-            round_trip_ms: 0,
-            ping: PingState::Due,
-            quiet_since: now,
-            silence_ms: 0,
-        }
+        Self { node, clock: None, round_trip_ms: 0, quiet_since: now, silence_ms: 0 }
     }
 
     pub(super) fn node(&self) -> NodeId {
         self.node
-    }
-
-    pub(super) fn view(&self) -> &NodeView {
-        &self.view
-    }
-
-    /// Keeps a view, unless the other link has brought a later one.
-    pub(super) fn set_view(&mut self, view: NodeView) {
-        if view.clock_ms >= self.view.clock_ms {
-            self.view = view;
-        }
     }
 
     pub(super) fn clock(&self) -> Option<ClockOffset> {
@@ -321,26 +394,6 @@ impl OpenContact {
         self.silence_ms
     }
 
-    /// Whether a ping is due or has no answer yet.
-    pub(super) fn awaits_pong(&self) -> bool {
-        !matches!(self.ping, PingState::Answered(_))
-    }
-
-    #[inline]
-    pub(super) fn is_ping_due(&self) -> bool {
-        self.ping == PingState::Due
-    }
-
-    /// Whether a ping has to be sent now.
-    #[inline]
-    pub(super) fn take_ping(&mut self, now: Timestamp) -> bool {
-        let is_due = self.is_ping_due();
-        if is_due {
-            self.ping = PingState::Sent(now);
-        }
-        is_due
-    }
-
     /// Records that something has arrived. Returns whether the node had been absent.
     #[inline]
     pub(super) fn hear(&mut self, now: Timestamp) -> bool {
@@ -348,9 +401,8 @@ impl OpenContact {
         std::mem::take(&mut self.silence_ms) >= ABSENT_MS
     }
 
-    pub(super) fn hear_pong(&mut self, clock_ms: u64, now: Timestamp) {
-        let PingState::Sent(sent) = self.ping else { return };
-        self.ping = PingState::Answered(sent);
+    /// Learns the node's clock from the answer to a ping that was `sent` then.
+    pub(super) fn read_clock(&mut self, clock_ms: u64, sent: Timestamp, now: Timestamp) {
         // Both clocks are rounded down.
         let ahead_of = |time: Timestamp| clock_ms.wrapping_sub(time.unix_ms()) as i64;
         let least_ms = ahead_of(now).clamp(i64::MIN / 2, i64::MAX / 2) - 1;

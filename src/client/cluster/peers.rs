@@ -2,13 +2,13 @@
 
 use super::hot::HotReads;
 use super::peer::{NodeContact, NodePeer, OpenContact};
-use super::side::{ClusterSide, ViewReport};
-use crate::node::ServerNode;
+use super::side::{NodeView, Sides};
 use crate::ring::ClusterRing;
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, ZoneId};
 use slab::Slab;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 /// The peers of a client, each with a number that it keeps until it is forgotten.
 #[derive(Debug, Default)]
@@ -17,13 +17,12 @@ pub(super) struct NodePeers {
     seeds: Vec<String>,
     /// None until a node has told it, or if none does.
     ring: Option<ClusterRing>,
-    side: ClusterSide,
+    /// A view of the side that was last in use.
+    side: Option<NodeView>,
     /// The usable peer for each node of the ring's view.
     of_owner: Vec<Option<usize>>,
     /// One peer for each usable node.
     usable: Vec<usize>,
-    /// Whether the side has all nodes that the client knows of.
-    is_whole: bool,
     zone: Option<ZoneId>,
     hot: HotReads,
     turn: usize,
@@ -62,12 +61,9 @@ impl NodePeers {
         self.all.iter_mut().map(|(_, peer)| peer)
     }
 
-    pub(super) fn side(&self) -> &ClusterSide {
-        &self.side
-    }
-
-    pub(super) fn is_whole(&self) -> bool {
-        self.is_whole
+    /// Whether a majority is in use. If not, one may be found at another address.
+    pub(super) fn uses_majority(&self) -> bool {
+        !self.usable.is_empty() && self.side.as_ref().is_some_and(|side| side.has_majority)
     }
 
     pub(super) fn ring(&self) -> Option<&ClusterRing> {
@@ -84,13 +80,12 @@ impl NodePeers {
             || self.all.iter().any(|(_, peer)| peer.is_pending())
     }
 
-    /// The node to ask for the ring or to flush. One that sees just this side is best.
-    pub(super) fn spokesman(&self) -> Option<(&Arc<ServerNode>, &OpenContact)> {
-        let open = self.usable().filter_map(|peer| Some((peer, peer.open()?)));
-        let (peer, open) = open.min_by_key(|(peer, open)| {
-            (!peer.is_responsive(), open.view().serving != self.side.nodes())
-        })?;
-        Some((&peer.server, open))
+    /// The peer to ask for the ring, or to pass a command on to. One that agrees with the side is best.
+    pub(super) fn informant(&self) -> Option<&NodePeer> {
+        let fingerprint = |view: &NodeView| view.fingerprint;
+        let agrees =
+            |peer: &NodePeer| peer.view().map(fingerprint) == self.side.as_ref().map(fingerprint);
+        self.usable().min_by_key(|peer| (!peer.is_responsive(), !agrees(peer)))
     }
 
     pub(super) fn set_seeds(&mut self, seeds: Vec<String>) {
@@ -101,78 +96,124 @@ impl NodePeers {
         self.ring = Some(ring);
     }
 
-    /// Adds a peer for each address of the ring and the seeds. Other peers are no longer wanted.
-    pub(super) fn want_addresses(&mut self, server_at: impl Fn(&str) -> Arc<ServerNode>) {
-        let members = self.ring.iter().flat_map(ClusterRing::addresses);
-        let mut missing: BTreeSet<&str> =
-            members.chain(self.seeds.iter().map(|seed| &**seed)).collect();
+    /// Adds a peer for each address of the ring and the seeds, and for each node that a minority misses. Other
+    /// peers are no longer wanted.
+    pub(super) fn want_addresses(&mut self, now: Timestamp) {
+        let views = self.all.iter().filter_map(|(_, peer)| peer.view());
+        let elsewhere = views.chain(&self.side).flat_map(|view| &view.addresses);
+        let known = self.ring.iter().flat_map(ClusterRing::addresses);
+        let known = known.chain(self.seeds.iter().map(|seed| &**seed));
+        let mut missing: BTreeSet<Box<str>> =
+            elsewhere.cloned().chain(known.map(Box::from)).collect();
         for (_, peer) in &mut self.all {
-            peer.is_wanted = missing.remove(&*peer.server.address);
+            peer.is_wanted = missing.remove(&*peer.address);
         }
         for address in missing {
-            self.all.insert(NodePeer::new(server_at(address)));
+            self.all.insert(NodePeer::new(&address, now));
         }
     }
 
-    /// Forgets a peer whose links have been closed, unless it is wanted again.
-    pub(super) fn forget_unless_wanted(&mut self, peer: usize) {
+    /// Forgets a peer whose links have been closed, unless it is wanted again. Returns whether it has.
+    pub(super) fn forget_unless_wanted(&mut self, peer: usize) -> bool {
         debug_assert!(!matches!(self.all[peer].contact, NodeContact::Open(_)));
-        if !self.all[peer].is_wanted {
+        let is_wanted = self.all[peer].is_wanted;
+        if !is_wanted {
             self.all.remove(peer);
         }
+        !is_wanted
     }
 
     /// What the nodes that can be reached have said.
     ///
-    /// Two clusters may have the same ring seed. So nodes that have nothing to do with the ring only count
-    /// if no other answers, as after all were replaced.
-    pub(super) fn reports(&self) -> Vec<ViewReport<'_>> {
-        let all = self.all.iter().filter_map(|(_, peer)| peer.report());
-        let mut reports: Vec<_> = all.collect();
-        let members = self.members();
-        let is_familiar = |report: &ViewReport<'_>| {
-            members.contains(&report.node)
-                || report.serving.iter().any(|node| members.contains(node))
-        };
+    /// Two clusters may have the same ring seed. So nodes that have nothing to do with the known ones only
+    /// count if no other answers, as after all were replaced.
+    fn views(&self) -> Vec<&NodeView> {
+        let all = self.all.iter().filter_map(|(_, peer)| peer.view());
+        let mut views: Vec<_> = all.filter(|view| !view.serving.is_empty()).collect();
+        let members = self.ring.iter().flat_map(|ring| ring.view().nodes()).copied();
+        let known: BTreeSet<NodeId> =
+            members.chain(self.side.iter().flat_map(NodeView::nodes)).collect();
+        let is_familiar = |view: &&NodeView| view.nodes().any(|node| known.contains(&node));
         let may_answer = |(_, peer): (_, &NodePeer)| peer.is_pending();
-        if reports.iter().any(is_familiar) || !members.is_empty() && self.all.iter().any(may_answer)
-        {
-            reports.retain(is_familiar);
+        if views.iter().any(is_familiar) || !known.is_empty() && self.all.iter().any(may_answer) {
+            views.retain(is_familiar);
         }
-        reports
+        views
     }
 
-    fn members(&self) -> BTreeSet<NodeId> {
-        self.ring.iter().flat_map(|ring| ring.view().nodes()).copied().collect()
+    /// A view of the side to use, if any has the majority's writes. For `search_ms` after an address has become
+    /// known, a majority may yet turn up there, so the client does not settle for less.
+    pub(super) fn best_side(
+        &self,
+        sides: &Sides,
+        search_ms: u64,
+        now: Timestamp,
+    ) -> Option<NodeView> {
+        let mut views = self.views();
+        views.retain(|view| sides.has_majority_writes(view, now));
+        let best = views.into_iter().max_by_key(|&view| {
+            let is_in_use = self.side.as_ref().is_some_and(|side| side.is_on_side_of(view));
+            (
+                !view.is_outdated,
+                view.has_majority,
+                sides.has_minority_writes_in(view),
+                view.serving.len(),
+                is_in_use,
+                // All clients settle a tie in the same way.
+                Reverse(view.serving.keys().next()),
+            )
+        })?;
+        let is_new = |(_, peer): (_, &NodePeer)| {
+            peer.is_pending() && now < peer.tried_since.after_ms(search_ms)
+        };
+        let is_settled = self.side.as_ref().is_some_and(|side| side.is_on_side_of(best));
+        (best.has_majority || is_settled || !self.all.iter().any(is_new)).then(|| best.clone())
     }
 
-    /// Chooses the side again, and the peers that follow from it. Returns the side before.
-    pub(super) fn choose_side(&mut self) -> ClusterSide {
-        let reports = self.reports();
-        let side = self.side.next(&reports);
-        let claims_to_serve = |report: &&ViewReport<'_>| report.serving.contains(&report.node);
-        let known = reports.iter().filter(claims_to_serve).map(|report| report.node);
-        self.is_whole =
-            !reports.is_empty() && known.chain(self.members()).all(|node| side.contains(node));
+    /// Decides which peers get requests, and which replies count.
+    pub(super) fn use_side(&mut self, side: Option<NodeView>, sides: &Sides, now: Timestamp) {
+        let last_batch_for = |view: &NodeView| {
+            // The writes of a minority are remembered together, so they must all come from one side.
+            let is_known = view.has_majority
+                || side
+                    .as_ref()
+                    .or(self.side.as_ref())
+                    .is_some_and(|side| side.is_on_side_of(view));
+            if is_known && !view.serving.is_empty() { sides.last_batch_for(view, now) } else { 0 }
+        };
+        let is_fit = |view: &NodeView| {
+            side.as_ref().is_some_and(|side| side.is_on_side_of(view))
+                && last_batch_for(view) == u64::MAX
+        };
+        // A node that does not serve can only forward requests, and the others may refuse those.
+        let is_active = |view: &NodeView| view.serves_itself() && !view.is_outdated;
+        let has_active = self
+            .all
+            .iter()
+            .filter_map(|(_, peer)| peer.view())
+            .any(|view| is_fit(view) && is_active(view));
         let mut by_node = BTreeMap::new();
         for (number, peer) in &mut self.all {
-            peer.is_accepted = peer.report().is_some_and(|report| side.accepts_writes_of(report));
-            peer.is_usable = peer.report().is_some_and(|report| side.may_use(report));
-            let is_seed = self.seeds.contains(&peer.server.address);
+            for link in &mut peer.links {
+                link.last_batch = last_batch_for(&link.view);
+                link.is_view_recorded = false;
+            }
+            peer.is_usable =
+                peer.view().is_some_and(|view| is_fit(view) && (is_active(view) || !has_active));
+            let is_seed = self.seeds.iter().any(|seed| **seed == *peer.address);
             if let Some(node) = peer.open().map(OpenContact::node)
                 && peer.is_usable
-                && peer.is_wanted
             {
                 // A seed may be a load balancer, whose next connection goes to another node.
                 let chosen = by_node.entry(node).or_insert(number);
-                *chosen = if is_seed { *chosen } else { number };
+                *chosen = if is_seed || !peer.is_wanted { *chosen } else { number };
             }
         }
         let owners = self.ring.as_ref().map_or(&[][..], |ring| ring.view().nodes());
         let of_owner = |node: &NodeId| by_node.get(node).copied();
         self.of_owner = owners.iter().map(of_owner).collect();
         self.usable = by_node.into_values().collect();
-        std::mem::replace(&mut self.side, side)
+        self.side = side.or(self.side.take());
     }
 
     /// The best responsive peer for a request, apart from the `avoided` ones. Any node forwards what it
@@ -221,6 +262,12 @@ impl NodePeers {
         self.turn = self.turn.wrapping_add(1);
         let (before, after) = self.usable.split_at(self.turn % self.usable.len().max(1));
         after.iter().chain(before).copied().find(is_fit)
+    }
+
+    /// The next responsive peer in turn, for a request that any node can serve.
+    pub(super) fn any_responsive(&self, turn: usize) -> Option<usize> {
+        let (before, after) = self.usable.split_at(turn % self.usable.len().max(1));
+        after.iter().chain(before).copied().find(|&peer| self.all[peer].is_responsive())
     }
 
     /// The usable peer that was heard last, for when none is responsive.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ringcached_protocol::item::{
-    Failure, Get, HashedKey, Key, Op, Request, Response, Timestamp, Wanted,
+    Failure, Get, HashedKey, Key, Op, Outcome, Request, Response, Timestamp, Wanted,
 };
 use ringcached_protocol::mux::BODY_BYTES_MAX;
 use ringcached_ring::KeyHash;
@@ -216,6 +216,18 @@ impl RequestSet {
 
     pub(super) fn is_answered(&self, number: usize) -> bool {
         self.requests[number].answer.is_some()
+    }
+
+    pub(super) fn kept_answer(&self, number: usize) -> Option<&KeptAnswer> {
+        self.requests[number].answer.as_ref()
+    }
+
+    /// The outcome of a request that was executed.
+    pub(super) fn outcome(&self, number: usize) -> Option<Outcome> {
+        match self.kept_answer(number)? {
+            KeptAnswer::Done { response, .. } => Some(response.outcome),
+            _ => None,
+        }
     }
 
     pub(super) fn set_answer(&mut self, number: usize, answer: KeptAnswer) {

@@ -43,7 +43,7 @@ impl ClusterClient {
                 let _ = dropped.await;
                 let since = Instant::now();
                 while client.has_work() && since.elapsed() < AFTERLIFE {
-                    sleep(Duration::from_millis(super::dispatch::TICK_MS)).await;
+                    sleep(Duration::from_millis(super::TICK_MS)).await;
                 }
             };
             tokio::select! {

@@ -1,178 +1,332 @@
-//! Decides which nodes a client uses when they disagree on who serves, as in a partition.
+//! The rule by which a client never reads a value that it has replaced, whatever the network does.
 //!
-//! Each side of a partition acknowledges writes without the other. A client that wrote on one side and
-//! read on the other would get values that it has replaced. So it uses only nodes that all let each other
-//! serve, and takes the acknowledgement of a write only from a node that counts on all of them.
+//! Each side of a partition acknowledges writes without the other. Suppose that a client sets `k` through A
+//! while B is cut off, and then loses A and finds B, which still has the old value. So every reply comes with its
+//! node's view: who serves, since when, who is missing, and whether that is a majority. The client notes which
+//! nodes its writes went without, and takes no answer from a view that lets one of those serve. A node catches up
+//! before each *term* of service, so it is acceptable again once it has begun a new one.
+//!
+//! What happens next depends on who has acknowledged the writes:
+//!
+//! - **A majority** is going to carry on, and the others are going to catch up with it. So the client waits for
+//!   that, and needs to remember no keys.
+//! - **A side without a majority** may be lost with all that it has written. So the client also remembers the
+//!   keys, and has them removed wherever it moves. That is how two nodes and even splits keep serving.
+//!
+//! Nothing here chooses among the acceptable nodes.
 
+use bincode::{Decode, Encode};
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-/// What a node that can be reached has last said.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ViewReport<'a> {
-    pub(super) node: NodeId,
-    /// The nodes that it lets serve, in ascending order.
-    pub(super) serving: &'a [NodeId],
-}
+/// A node that is cut off goes on claiming a majority until it has noticed that, which gossip promises within
+/// one detection time. The rest is for a node that loses its peers one by one.
+const CLAIM_DETECTION_TIMES: u64 = 3;
 
-impl ViewReport<'_> {
-    fn lets_serve(&self, node: NodeId) -> bool {
-        self.serving.binary_search(&node).is_ok()
-    }
-}
+/// When a node began to serve, by the nodes' clock.
+type Term = u64;
 
-/// The nodes in use, in ascending order.
+/// What a node has said about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct ClusterSide(Vec<NodeId>);
+pub(super) struct NodeView {
+    /// The node that has said it.
+    pub(super) node: u64,
+    /// That of the ring and its states, as in `stats ring`.
+    pub(super) fingerprint: u64,
+    /// When it was told, by the nodes' clock.
+    pub(super) clock_ms: u64,
+    pub(super) has_majority: bool,
+    pub(super) is_outdated: bool,
+    pub(super) detection_ms: u64,
+    pub(super) serving: BTreeMap<u64, Term>,
+    /// The nodes that its writes go without, each with the last term that it may have had.
+    pub(super) missing: BTreeMap<u64, Term>,
+    /// The addresses of those, unless the view has a majority.
+    pub(super) addresses: Vec<Box<str>>,
+}
 
-impl ClusterSide {
-    pub(super) fn nodes(&self) -> &[NodeId] {
-        &self.0
+/// The nodes that have some acknowledged writes, and those that are known to lack them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+struct Holders {
+    /// Empty if there are no such writes.
+    terms: BTreeMap<u64, Term>,
+    left_out: BTreeMap<u64, LeftOut>,
+}
+
+/// How a node has missed a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+struct LeftOut {
+    /// The last term that lacks it.
+    term: Term,
+    /// The node that has acknowledged it, with its own term and the time of its view.
+    by: u64,
+    by_term: Term,
+    told_ms: u64,
+    /// By the client's clock, when the node must have noticed if it is cut off.
+    noticed_ms: u64,
+    /// The serial of the last batch that had begun before. Those may be answered without the write.
+    serial: u64,
+}
+
+/// Which nodes have a client's writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Sides {
+    majority: Holders,
+    /// For the writes that are remembered by key.
+    minority: Holders,
+}
+
+impl NodeView {
+    pub(super) fn serves_itself(&self) -> bool {
+        self.serving.contains_key(&self.node)
     }
 
-    pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.0.binary_search(&node).is_ok()
+    /// The nodes that it serves with, or misses.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.serving.keys().chain(self.missing.keys()).copied().map(NodeId)
     }
 
-    /// Whether the writes that this node acknowledges have reached every owner on this side.
-    pub(super) fn accepts_writes_of(&self, report: ViewReport<'_>) -> bool {
-        !self.0.is_empty() && self.0.iter().all(|&node| report.lets_serve(node))
+    /// Whether both views belong to the same side.
+    pub(super) fn is_on_side_of(&self, other: &Self) -> bool {
+        self.has_majority == other.has_majority && self.shares_term_with(&other.serving)
     }
 
-    /// Whether requests may be sent to this node. One that does not serve itself only forwards them, but must
-    /// know that it doesn't.
-    pub(super) fn may_use(&self, report: ViewReport<'_>) -> bool {
-        self.accepts_writes_of(report) && (self.contains(report.node) || report.serving == self.0)
-    }
-
-    /// The side to use from now on.
-    pub(super) fn next(&self, reports: &[ViewReport<'_>]) -> Self {
-        let mut views: Vec<&[NodeId]> = reports.iter().map(|report| report.serving).collect();
-        views.sort_unstable();
-        views.dedup();
-        let agreed: Vec<_> =
-            views.iter().copied().filter(|view| is_agreed(view, reports)).collect();
-        if let Some(best) = agreed.iter().copied().max_by_key(|view| self.rank(view)) {
-            // Those that have not settled on a side yet may turn out to be the majority.
-            let is_unsettled = |report: &ViewReport<'_>| {
-                self.contains(report.node) && !agreed.contains(&report.serving)
-            };
-            let left_behind = self.0.len() - self.overlap(best);
-            if best.len() > left_behind || !reports.iter().any(is_unsettled) {
-                return Self(best.to_vec());
-            }
-        }
-        let kept = self.without_the_absent(reports);
-        if reports.iter().any(|&report| kept.may_use(report)) {
-            return kept;
-        }
-        let reporters = |view: &[NodeId]| reports.iter().filter(|one| one.serving == view).count();
-        let most_common = views.into_iter().filter(|view| !view.is_empty());
-        let most_common = most_common.max_by_key(|view| (reporters(view), self.rank(view)));
-        most_common.map_or(kept, |view| Self(view.to_vec()))
-    }
-
-    /// The larger side wins, and then the one in use. The IDs settle a tie in the same way for all clients.
-    fn rank<'a>(&self, view: &'a [NodeId]) -> impl Ord + use<'a> {
-        (view.len(), self.overlap(view), Reverse(view))
-    }
-
-    fn overlap(&self, view: &[NodeId]) -> usize {
-        view.iter().filter(|&&node| self.contains(node)).count()
-    }
-
-    /// Drops the nodes that have been taken out and don't contradict that. Writes can then go on without
-    /// waiting for all others to hear of it.
-    fn without_the_absent(&self, reports: &[ViewReport<'_>]) -> Self {
-        let is_absent = |node: NodeId| match reports.iter().find(|report| report.node == node) {
-            Some(own) => !own.lets_serve(node),
-            None => {
-                reports.iter().any(|other| self.contains(other.node) && !other.lets_serve(node))
-            }
-        };
-        Self(self.0.iter().copied().filter(|&node| !is_absent(node)).collect())
+    fn shares_term_with(&self, terms: &BTreeMap<u64, Term>) -> bool {
+        self.serving.iter().any(|(node, term)| terms.get(node) == Some(term))
     }
 }
 
-/// Whether some nodes of a view can be reached, and all of those have this very view.
-fn is_agreed(view: &[NodeId], reports: &[ViewReport<'_>]) -> bool {
-    let mut members =
-        reports.iter().filter(|report| view.binary_search(&report.node).is_ok()).peekable();
-    members.peek().is_some() && members.all(|report| report.serving == view)
+impl LeftOut {
+    /// Whether a view that lets the node serve in its old term is right to do so. That happens if the node
+    /// that has left it out was the one at fault, as at one end of a broken link.
+    fn is_overruled_by(self, view: &NodeView, now: Timestamp) -> bool {
+        view.has_majority
+            && match view.serving.get(&self.by) {
+                Some(&term) if term > self.by_term => true,
+                Some(_) => view.node == self.by && view.clock_ms > self.told_ms,
+                None => now.unix_ms() >= self.noticed_ms,
+            }
+    }
+}
+
+impl Holders {
+    /// Whether a side descends from the one that has the writes. All others have joined it, and caught up.
+    fn continue_in(&self, view: &NodeView) -> bool {
+        view.shares_term_with(&self.terms)
+            || self.terms.is_empty()
+            || view.serving.keys().all(|node| self.terms.contains_key(node))
+    }
+
+    /// The entries for the nodes that a view lets serve although they lack writes.
+    fn lacking_in<'a>(&'a self, view: &'a NodeView) -> impl Iterator<Item = LeftOut> + 'a {
+        let is_behind = |&(node, entry): &(&u64, &LeftOut)| {
+            view.serving.get(node).is_some_and(|&term| term <= entry.term)
+        };
+        self.left_out.iter().filter(is_behind).map(|(_, &entry)| entry)
+    }
+
+    /// Adds the nodes of a view that is known to have the writes.
+    fn admit(&mut self, view: &NodeView) {
+        if !self.terms.is_empty() {
+            self.terms.extend(&view.serving);
+            self.left_out.retain(|node, _| !view.serving.contains_key(node));
+        }
+    }
+
+    fn record_write(&mut self, view: &NodeView, serial: u64, now: Timestamp) {
+        let noticed_ms = now.unix_ms().saturating_add(CLAIM_DETECTION_TIMES * view.detection_ms);
+        for (&node, &term) in &view.missing {
+            let before = self.left_out.get(&node);
+            let entry = LeftOut {
+                term: before.map_or(term, |before| before.term.max(term)),
+                by: view.node,
+                by_term: view.serving.get(&view.node).copied().unwrap_or_default(),
+                told_ms: view.clock_ms,
+                noticed_ms,
+                serial: before.map_or(serial, |before| before.serial),
+            };
+            self.left_out.insert(node, entry);
+        }
+        // The cluster no longer misses the others, and `terms` keeps them out of any minority.
+        self.left_out.retain(|_, entry| now.unix_ms() < entry.noticed_ms);
+        // The reply may have been overtaken by one from a later view.
+        let is_current = |(node, term): &(&u64, &Term)| {
+            self.left_out.get(node).is_none_or(|out| **term > out.term)
+        };
+        self.terms =
+            view.serving.iter().filter(is_current).map(|(&node, &term)| (node, term)).collect();
+    }
+}
+
+impl Sides {
+    /// Whether there is nothing that another process would have to know.
+    pub(super) fn is_trivial(&self) -> bool {
+        self.majority.left_out.is_empty() && self.minority.terms.is_empty()
+    }
+
+    /// Whether any write is remembered by key.
+    pub(super) fn has_minority_writes(&self) -> bool {
+        !self.minority.terms.is_empty()
+    }
+
+    /// Whether a view has all writes that a majority has acknowledged. Nothing else may be used.
+    pub(super) fn has_majority_writes(&self, view: &NodeView, now: Timestamp) -> bool {
+        self.majority_writes_until(view, now) == u64::MAX
+    }
+
+    /// Whether a view has the writes that are remembered by key. If not, they have to be removed there.
+    pub(super) fn has_minority_writes_in(&self, view: &NodeView) -> bool {
+        self.minority_writes_until(view) == u64::MAX
+    }
+
+    /// The serial of the last batch that may be answered with a view, because it began before all the writes
+    /// that the view lacks.
+    pub(super) fn last_batch_for(&self, view: &NodeView, now: Timestamp) -> u64 {
+        self.majority_writes_until(view, now).min(self.minority_writes_until(view))
+    }
+
+    fn majority_writes_until(&self, view: &NodeView, now: Timestamp) -> u64 {
+        // Two majorities have a node in common, which has passed on what the second has missed.
+        if !view.has_majority && !self.majority.continue_in(view) {
+            return 0;
+        }
+        let lacking = self.majority.lacking_in(view);
+        let lacking = lacking.filter(|entry| !entry.is_overruled_by(view, now));
+        lacking.map(|entry| entry.serial).min().unwrap_or(u64::MAX)
+    }
+
+    fn minority_writes_until(&self, view: &NodeView) -> u64 {
+        if !self.minority.continue_in(view) {
+            return 0;
+        }
+        self.minority.lacking_in(view).map(|entry| entry.serial).min().unwrap_or(u64::MAX)
+    }
+
+    /// Records a write that was acknowledged with this view, when the last batch had this serial.
+    pub(super) fn record_write(&mut self, view: &NodeView, serial: u64, now: Timestamp) {
+        let holders = if view.has_majority { &mut self.majority } else { &mut self.minority };
+        holders.record_write(view, serial, now);
+    }
+
+    /// Follows the side in use, which has all writes, as nodes join it. If it has become a majority, its
+    /// writes no longer have to be remembered by key.
+    pub(super) fn follow(&mut self, view: &NodeView, serial: u64, now: Timestamp) {
+        self.majority.admit(view);
+        self.minority.admit(view);
+        if view.has_majority && self.has_minority_writes() {
+            self.forget_minority_writes();
+            self.record_write(view, serial, now);
+        }
+    }
+
+    pub(super) fn forget_minority_writes(&mut self) {
+        self.minority = Holders::default();
+    }
+
+    /// Converts the record of another process, whose times `convert` translates.
+    pub(super) fn adopt(&mut self, convert: impl Fn(u64) -> u64) {
+        for entry in self.majority.left_out.values_mut().chain(self.minority.left_out.values_mut())
+        {
+            entry.serial = 0;
+            entry.noticed_ms = convert(entry.noticed_ms);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn nodes(letters: &str) -> Vec<NodeId> {
-        letters.bytes().map(|letter| NodeId(letter.into())).collect()
+    const DETECTION_MS: u64 = 1000;
+
+    /// `b:a1b1c2/d1` is b's view, in which a and b serve in their first term, c in its second, and d is missing.
+    /// It has a majority if more than half of them serve, or if it ends with `!`.
+    fn view(text: &str) -> NodeView {
+        let terms = |text: &str| -> BTreeMap<u64, Term> {
+            let pairs = text.as_bytes().chunks_exact(2);
+            pairs.map(|pair| (pair[0].into(), (pair[1] - b'0').into())).collect()
+        };
+        let (serving, missing) = text[2..].split_once('/').unwrap_or((&text[2..], ""));
+        let serving = terms(serving);
+        let missing = terms(missing);
+        NodeView {
+            node: text.as_bytes()[0].into(),
+            has_majority: serving.len() > missing.len() || text.ends_with('!'),
+            detection_ms: DETECTION_MS,
+            serving,
+            missing,
+            ..NodeView::default()
+        }
     }
 
-    /// The next side, and the nodes that may be used then. `a:abc` says that a lets a, b and c serve.
-    fn next(side: &str, reports: &str) -> [String; 2] {
-        let views: Vec<_> = reports.split_whitespace().map(nodes).collect();
-        let reports: Vec<_> =
-            views.iter().map(|word| ViewReport { node: word[0], serving: &word[2..] }).collect();
-        let side = ClusterSide(nodes(side)).next(&reports);
-        let used = reports.iter().filter(|&&report| side.may_use(report)).map(|report| report.node);
-        [side.0.clone(), used.collect()]
-            .map(|nodes| nodes.iter().map(|node| char::from(node.0 as u8)).collect())
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
     }
 
-    #[test]
-    fn the_first_node_that_answers_decides_at_the_start() {
-        assert_eq!(next("", "b:abc"), ["abc", "b"]);
-        assert_eq!(next("", ""), ["", ""]);
+    fn after_writes(views: &[&str]) -> Sides {
+        let mut sides = Sides::default();
+        views.iter().for_each(|text| sides.record_write(&view(text), 7, at(0)));
+        sides
     }
 
-    #[test]
-    fn a_dead_node_is_dropped_as_soon_as_any_other_says_so() {
-        assert_eq!(next("abc", "a:ab b:abc"), ["ab", "ab"]);
-    }
-
-    #[test]
-    fn a_node_that_stops_is_dropped_as_soon_as_it_says_so() {
-        assert_eq!(next("abc", "a:abc b:abc c:ab"), ["ab", "abc"]);
-    }
-
-    #[test]
-    fn a_node_is_only_added_when_all_agree() {
-        assert_eq!(next("ab", "a:abc b:ab c:abc"), ["ab", "ab"]);
-        assert_eq!(next("ab", "a:abc b:abc c:abc"), ["abc", "abc"]);
-    }
-
-    #[test]
-    fn a_node_that_has_missed_its_own_removal_is_not_used() {
-        assert_eq!(next("ab", "a:ab b:ab c:abc"), ["ab", "ab"]);
+    fn usable<const N: usize>(sides: &Sides, views: [&str; N], ms: u64) -> [bool; N] {
+        views.map(|text| sides.has_majority_writes(&view(text), at(ms)))
     }
 
     #[test]
-    fn a_minority_that_settles_first_is_not_followed() {
-        assert_eq!(next("abcde", "a:abcde b:abcde c:abcd d:de e:de"), ["abcde", "ab"]);
-        assert_eq!(next("abcde", "a:abc b:abc c:abc d:de e:de"), ["abc", "abc"]);
+    fn a_node_that_has_missed_a_write_is_not_read_until_it_has_caught_up() {
+        let sides = after_writes(&["a:a1b1/c1"]);
+        let views = ["c:a1b1c1", "b:a1b1c1", "c:c1/a1b1", "c:c2/a1b1", "c:a1b1c2", "b:b1c2/a1"];
+        assert_eq!(usable(&sides, views, 0), [false, false, false, false, true, true]);
     }
 
     #[test]
-    fn a_minority_is_only_used_while_the_majority_is_out_of_reach() {
-        assert_eq!(next("abc", "d:de e:de"), ["de", "de"]);
-        assert_eq!(next("de", "a:abc d:de e:de"), ["abc", "a"]);
+    fn a_request_that_began_before_a_write_may_be_answered_without_it() {
+        assert_eq!(after_writes(&["a:a1b1/c1"]).last_batch_for(&view("b:a1b1c1"), at(0)), 7);
     }
 
     #[test]
-    fn of_two_halves_the_one_in_use_is_kept() {
-        let halves = "a:ab b:ab c:cd d:cd";
-        assert_eq!(next("cd", halves), ["cd", "cd"]);
-        assert_eq!(next("abcd", halves), ["ab", "ab"]);
+    fn a_minority_is_not_read_even_if_the_majority_has_forgotten_it() {
+        let sides = after_writes(&["a:a1b1"]);
+        assert_eq!(usable(&sides, ["c:c1/a1b1", "d:c1d2/a1b1"], 60_000), [false, false]);
     }
 
     #[test]
-    fn two_nodes_that_have_lost_each_other_are_reached_through_a_third() {
-        assert_eq!(next("abc", "a:ac b:bc c:abc"), ["abc", "c"]);
+    fn the_survivors_of_a_majority_are_read() {
+        let sides = after_writes(&["a:a1b1c1d1/e1"]);
+        let views = ["a:a1/b1c1d1e1", "a:a2/b1c1d1e1", "e:a1e2/b1c1d1"];
+        assert_eq!(usable(&sides, views, 0), [true; 3]);
     }
 
     #[test]
-    fn nodes_that_never_agree_are_used_all_the_same() {
-        assert_eq!(next("abc", "a:ab b:bc c:ac"), ["ab", "a"]);
+    fn a_minority_is_read_once_it_has_dismissed_the_others() {
+        let sides = after_writes(&["a:a1b1/c1"]);
+        assert_eq!(usable(&sides, ["c:c1"], 2 * DETECTION_MS), [false]);
+        assert_eq!(usable(&sides, ["c:c1"], CLAIM_DETECTION_TIMES * DETECTION_MS), [true]);
+    }
+
+    #[test]
+    fn a_node_is_read_again_if_the_one_that_left_it_out_has_rejoined() {
+        let sides = after_writes(&["a:a1c1/b1"]);
+        assert_eq!(usable(&sides, ["c:a1b1c1", "c:a2b1c1"], 60_000), [false, true]);
+    }
+
+    #[test]
+    fn the_writes_of_a_minority_are_only_kept_where_the_others_have_joined_it() {
+        let sides = after_writes(&["a:a1/b1"]);
+        let has_them = |text| sides.has_minority_writes_in(&view(text));
+        let views = ["a:a1b2", "a:a2/b1", "b:b1/a1", "b:a1b1", "b:a2b1"];
+        assert_eq!(views.map(has_them), [true, true, false, false, false]);
+    }
+
+    #[test]
+    fn nothing_is_left_to_remember_once_all_have_caught_up() {
+        for (written, healed) in [("a:a1/b1", "a:a1b2"), ("a:a1b1/c1", "a:a1b1c2")] {
+            let mut sides = after_writes(&[written]);
+            assert!(!sides.is_trivial());
+            sides.follow(&view(healed), 8, at(0));
+            assert!(sides.is_trivial(), "{sides:?}");
+        }
     }
 }

@@ -1,10 +1,10 @@
-//! What a client does in the background: it keeps its links open, lets time pass, follows the ring and the
-//! seeds' names, and carries out the flushes that it owes.
+//! What a client does in the background: it keeps its links open, lets time pass, and follows the ring and
+//! the seeds' names.
 
+use super::ClusterClient;
 use super::dispatch::TICK_MS;
 use super::link::OpenLink;
-use super::peer::{LinkKind, NodeContact, OpenContact, PING_PERIOD_MS};
-use super::{ClusterClient, FlushOutcome};
+use super::peer::{LinkKind, PING_PERIOD_MS};
 use crate::ClientError;
 use crate::node::ServerNode;
 use crate::ring::ClusterRing;
@@ -36,14 +36,11 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(2);
 /// only after longer and longer pauses.
 const CONNECT_TIME_MIN: Duration = Duration::from_secs(2);
 
-/// A link is given up if it has been stuck for this long beyond the deadline.
-const STUCK_TIME: Duration = Duration::from_secs(2);
-
 /// How often the ring and the seeds' names are looked at, and how often while a node is missing.
 const REFRESH_PERIOD: Duration = Duration::from_secs(5);
 const SEARCH_PERIOD: Duration = Duration::from_millis(500);
 
-/// The shortest pause between two readings of the ring, or two attempts at a flush.
+/// The shortest pause between two readings of the ring.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
 /// The most addresses that are taken from one name.
@@ -53,24 +50,8 @@ impl ClusterClient {
     /// Does the client's work, and never ends. If this is dropped, the links close, and it can be run again on
     /// any runtime.
     pub async fn run(&self) {
-        self.reset_links();
-        tokio::join!(
-            self.keep_links(),
-            self.tick(),
-            self.follow_ring(),
-            self.follow_names(),
-            self.flush_owed()
-        );
-    }
-
-    /// Forgets the links of an earlier run. Requests wait for the new ones.
-    fn reset_links(&self) {
-        let mut dispatch = self.dispatch();
-        let peers: Vec<_> = dispatch.peers().iter().map(|(peer, _)| peer).collect();
-        for &peer in &peers {
-            dispatch.link_ended(peer, LinkKind::Main, self.now());
-            dispatch.peer_mut(peer).contact = NodeContact::Untried;
-        }
+        self.dispatch().reset_links(self.now());
+        tokio::join!(self.keep_links(), self.tick(), self.follow_ring(), self.follow_names());
     }
 
     /// Has a task for each peer, until that is no longer wanted.
@@ -78,9 +59,9 @@ impl ClusterClient {
         let mut tasks = JoinSet::new();
         let mut linked = BTreeSet::new();
         loop {
-            for (peer, node) in self.dispatch().peers().iter() {
+            for (peer, address) in self.dispatch().addresses() {
                 if linked.insert(peer) {
-                    tasks.spawn(self.clone().keep_link(peer, Arc::clone(&node.server)));
+                    tasks.spawn(self.clone().keep_link(peer, self.server_at(address)));
                 }
             }
             tokio::select! {
@@ -88,7 +69,7 @@ impl ClusterClient {
                 Some(ended) = tasks.join_next() => {
                     let Ok(peer) = ended else { continue };
                     linked.remove(&peer);
-                    self.dispatch().change_peers(|peers| peers.forget_unless_wanted(peer), self.now());
+                    self.dispatch().forget_unless_wanted(peer);
                 }
             }
         }
@@ -129,10 +110,13 @@ impl ClusterClient {
     }
 
     async fn connect(&self, server: &ServerNode) -> Result<OpenLink, ClientError> {
-        let patience = self.0.options.timeout.max(CONNECT_TIME_MIN);
-        let link = timeout(patience, OpenLink::open(server)).await;
+        let limit = self.0.options.timeout.max(CONNECT_TIME_MIN);
+        let link = timeout(limit, OpenLink::open(server)).await;
         let link = link.unwrap_or(Err(ClientError::TimedOut))?;
         self.0.last_error.locked().take();
+        if let Some(&seed) = self.0.options.ring_seed.get() {
+            self.dispatch().set_cluster(seed, self.now());
+        }
         Ok(link)
     }
 
@@ -175,19 +159,9 @@ impl ClusterClient {
 
     /// Ends when a link has gone without an answer for too long, or is idle and no longer wanted.
     async fn until_stuck(&self, peer: usize, kind: LinkKind) {
-        let patience = self.0.options.timeout + STUCK_TIME;
-        let mut oldest = (None, Instant::now());
         loop {
             sleep(Duration::from_millis(PING_PERIOD_MS)).await;
-            let (number, is_over) = self.with_peer(peer, |node| {
-                let silence_ms = node.open().map(OpenContact::silence_ms);
-                let is_silent = silence_ms.is_none_or(|ms| Duration::from_millis(ms) > patience);
-                (node.link(kind).oldest(), is_silent || !node.is_wanted && node.is_idle())
-            });
-            if number != oldest.0 {
-                oldest = (number, Instant::now());
-            }
-            if is_over || number.is_some() && oldest.1.elapsed() > patience {
+            if self.dispatch().is_over(peer, kind, self.now()) {
                 return;
             }
         }
@@ -195,7 +169,7 @@ impl ClusterClient {
 
     async fn tick(&self) {
         let mut idle_ticks = 0;
-        let mut dropped = (self.dispatch().removals().dropped(), None::<Instant>);
+        let mut dropped = (self.dispatch().pending().dropped(), None::<Instant>);
         loop {
             let has_dropped;
             {
@@ -203,7 +177,7 @@ impl ClusterClient {
                 idle_ticks = if dispatch.tick(self.now()) { 0 } else { idle_ticks + 1 };
                 // Under the lock, so that no batch is submitted unseen.
                 self.0.is_idle.store(idle_ticks >= IDLE_TICKS, Ordering::Relaxed);
-                has_dropped = dispatch.removals().dropped();
+                has_dropped = dispatch.pending().dropped();
             }
             if has_dropped > dropped.0 && dropped.1.is_none_or(|at| at.elapsed() > REFRESH_PERIOD) {
                 error!(
@@ -228,27 +202,26 @@ impl ClusterClient {
     /// another address without that.
     async fn follow_ring(&self) {
         let mut read_at = Instant::now();
+        // A ring change takes several readings, which share a connection.
+        let mut last: Option<Arc<ServerNode>> = None;
         loop {
             let source = {
                 let dispatch = self.dispatch();
                 let peers = dispatch.peers();
                 let is_missing_one = peers.iter().any(|(_, node)| node.open().is_none());
                 let is_due = is_missing_one && read_at.elapsed() >= REFRESH_PERIOD;
-                peers.spokesman().and_then(|(server, open)| {
-                    let known = peers.ring().map(|ring| ring.fingerprint);
-                    let is_cluster = self.0.options.ring_seed.get().is_some();
-                    (is_cluster && (is_due || known != Some(open.view().fingerprint)))
-                        .then(|| Arc::clone(server))
-                })
+                let again = peers.informant().filter(|_| is_due).map(|node| &node.address);
+                dispatch.ring_source().or(again).cloned()
             };
-            let Some(server) = source else {
+            let Some(address) = source.filter(|_| self.0.options.ring_seed.get().is_some()) else {
                 let _ = timeout(SEARCH_PERIOD, self.0.has_new_view.notified()).await;
-                // The view is followed by the pong that makes its node usable.
-                sleep(Duration::from_millis(1)).await;
+                last.take_if(|_| read_at.elapsed() >= REFRESH_PERIOD / 2);
                 continue;
             };
             read_at = Instant::now();
-            let has_ring = self.read_ring(&server).await.is_some();
+            last.take_if(|server| server.address != *address);
+            let server = last.get_or_insert_with(|| self.server_at(&address));
+            let has_ring = self.read_ring(server).await.is_some();
             sleep(if has_ring { REPEAT_PAUSE } else { SEARCH_PERIOD }).await;
         }
     }
@@ -273,14 +246,14 @@ impl ClusterClient {
         Some(())
     }
 
-    /// While no node can be used, tries every address of the seeds' names. A connection to a name would
+    /// While no majority can be used, tries every address of the seeds' names. A connection to a name would
     /// wait for its first address, which may be gone.
     async fn follow_names(&self) {
         let seeds = &self.0.seeds;
         let mut has_added = false;
         loop {
             sleep(SEARCH_PERIOD).await;
-            let is_searching = !self.dispatch().peers().is_whole();
+            let is_searching = !self.dispatch().peers().uses_majority();
             if !is_searching && !has_added {
                 continue;
             }
@@ -300,25 +273,6 @@ impl ClusterClient {
             if self.dispatch().peers().usable().next().is_some() {
                 sleep(REFRESH_PERIOD).await;
             }
-        }
-    }
-
-    async fn flush_owed(&self) {
-        loop {
-            let owed = self.dispatch().removals().flushes();
-            let pause = if owed.is_empty() { SEARCH_PERIOD } else { REPEAT_PAUSE };
-            for (prefix, due) in owed {
-                match self.try_flush(&prefix, due).await {
-                    FlushOutcome::Owed => continue,
-                    FlushOutcome::Refused(line) if line.starts_with("SERVER_ERROR") => continue,
-                    FlushOutcome::Refused(line) => {
-                        warn!("a flush that was owed has been refused: {line}");
-                    }
-                    FlushOutcome::Done => {}
-                }
-                self.dispatch().removals_mut().finish_flush(&prefix);
-            }
-            sleep(pause).await;
         }
     }
 }
@@ -371,7 +325,7 @@ mod tests {
         tokio::spawn(serve(listener, Arc::clone(&node)));
         let builder = || Client::builder().timeout(Duration::from_secs(60));
         let client = ClusterClient::for_proxy(builder());
-        let server = ServerNode::new(address, None, &client.0.options);
+        let server = client.server_at(&address);
 
         for (ring, times_sent) in [(&first, 1), (&first, 1), (&second, 2), (&second, 2)] {
             node.locked().0 = ring.clone();

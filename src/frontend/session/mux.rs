@@ -3,17 +3,22 @@
 //! Its requests become batches like those of any other client. But a batch that has to wait is set aside,
 //! and the connection goes on reading.
 
+use super::admin;
 use super::batch::{OUTPUT_BYTES_HIGH, RequestBatch};
 use super::client::ClientContext;
 use super::timing::BatchTimer;
 use super::waiting::WaitingBatch;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringcached_access::Gate;
+use ringcached_cluster::{ClusterView, MemberFacts, Side, SideMember};
 use ringcached_connections::{Next, Output, Pressure, Progress};
-use ringcached_protocol::item::{Delete, Failure, HashedKey, Op, Request, Timestamp, Wanted};
+use ringcached_protocol::item::{
+    Delete, Failure, HashedKey, KEY_BYTES_MAX, Op, Request, Timestamp, Wanted,
+};
 use ringcached_protocol::memcache::{BUFFERED_BODY_BYTES_MAX, Protocol, ReplyFormat, Step};
 use ringcached_protocol::mux::{
-    MuxAttempt, MuxFormat, MuxFrame, MuxItem, MuxReply, MuxRequest, MuxResult, MuxWrite, NodeLimits,
+    MuxAttempt, MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxResult,
+    MuxWrite, NodeLimits,
 };
 use ringcached_replication::{Dialect, REMOVAL_MARGIN_MS};
 use ringcached_store::{SharedValue, Store};
@@ -23,6 +28,7 @@ use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// While memory is short, a connection whose waiting batches take this much reads no more.
 const HELD_BYTES_UNDER_PRESSURE: usize = 32 << 10;
@@ -43,12 +49,20 @@ pub(super) struct MuxSession {
 /// The part of a [`MuxSession`] that is left while it owes no replies.
 #[derive(Debug, Default)]
 pub(super) struct MuxPlace {
-    /// The fingerprint of the view that the client was last told of, and whether that was strict.
-    told_view: Option<(u64, bool)>,
+    told_view: Option<ToldView>,
     /// The head of a frame whose large value is still to arrive.
     head: Vec<u8>,
     /// Bytes still to arrive of a value that was refused.
     skip_bytes: usize,
+}
+
+/// What a client was last told of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ToldView {
+    /// Those of the view and of its side.
+    fingerprints: [u64; 2],
+    is_strict: bool,
+    is_outdated: bool,
 }
 
 /// A batch until it is ready, with the bytes that it holds.
@@ -155,23 +169,21 @@ impl MuxSession {
         self.held_bytes
     }
 
-    /// Tells the client which nodes serve, if that may have changed. It can then tell from which side of a
-    /// partition each reply comes.
+    /// Tells the client which nodes serve and which are missing, if that has changed. It can then tell from
+    /// which side of a partition each reply comes.
+    #[inline]
     fn tell_view(&mut self, client: ClientContext<'_>, out: &mut Output) {
-        client.worker().router().view(|view| {
-            let fingerprint = view.fingerprint();
-            let is_strict = view.settings().strict_quorum;
-            if self.place.told_view.replace((fingerprint, is_strict))
-                == Some((fingerprint, is_strict))
-            {
-                return;
+        let router = client.worker().router();
+        let is_outdated = !router.is_up_to_date(client.now());
+        router.view(|view| {
+            let told = ToldView {
+                fingerprints: [view.fingerprint(), view.side().map_or(0, Side::fingerprint)],
+                is_strict: view.settings().strict_quorum,
+                is_outdated,
+            };
+            if self.place.told_view.replace(told) != Some(told) {
+                write_view(view, told, cluster_now(client), out);
             }
-            let roster = view.roster();
-            let serving = roster.on_read_ring().filter(|&index| roster.executes(index));
-            let ids: Vec<u8> = serving.flat_map(|index| view.node(index).0.to_le_bytes()).collect();
-            let clock_ms = cluster_now(client).unix_ms();
-            MuxReply::View { fingerprint, clock_ms, is_strict }.write_head(ids.len(), out.bytes());
-            out.bytes().extend_from_slice(&ids);
         });
     }
 
@@ -219,7 +231,10 @@ impl MuxSession {
                     break Next::Body(len);
                 }
                 Step::Partial => break Next::Read,
-                Step::FlushReplies(_) => break Next::Write,
+                Step::FlushReplies(more) => {
+                    used += more;
+                    break Next::Write;
+                }
                 Step::Close(_) | Step::AwaitLogin(_) => break Next::Close,
             }
         };
@@ -259,6 +274,12 @@ impl MuxSession {
                 proxies.record(name, version, tenant.as_deref(), figures, cluster_now(client));
                 return skip;
             }
+            MuxRequest::Flush(flush)
+                if frame.body_len > 0 || flush.prefix.len() > KEY_BYTES_MAX =>
+            {
+                return refuse_frame(client);
+            }
+            MuxRequest::Flush(flush) => return self.flush(batch, gate, flush, frame.head_len, out),
         };
         if !item.joins_previous {
             if batch.has_work_for_others() {
@@ -272,9 +293,9 @@ impl MuxSession {
         if body.is_none() && frame.body_len <= BUFFERED_BODY_BYTES_MAX && !is_too_large {
             return Step::Partial;
         }
-        let is_removal =
-            matches!(item.write, Some(MuxWrite { attempt: MuxAttempt::Removal { .. }, .. }));
-        if is_removal {
+        if let Some(MuxAttempt::Removal { .. } | MuxAttempt::Undo { .. }) =
+            item.write.map(|write| write.attempt)
+        {
             item.op = Op::Delete(Delete::default());
             item.wanted = Wanted::NOTHING;
         }
@@ -308,6 +329,35 @@ impl MuxSession {
         Step::Done(frame.head_len + frame.body_len)
     }
 
+    /// Serves a flush, whose frame has `used` bytes. It has a batch of its own, because no request may wait for it.
+    #[cold]
+    fn flush(
+        &mut self,
+        batch: &mut RequestBatch<'_>,
+        gate: Option<&mut Gate>,
+        flush: MuxFlush<'_>,
+        used: usize,
+        out: &mut Output,
+    ) -> Step {
+        if batch.has_work_for_others() {
+            return Step::FlushReplies(0);
+        }
+        out.append(&mut self.replies);
+        let client = batch.client();
+        let format = MuxFormat { number: flush.number, room_bytes: 0 };
+        let gate = gate.as_deref();
+        if gate.is_some_and(|gate| !gate.is_logged_in()) {
+            return Step::Close(0);
+        }
+        if gate.is_none_or(|gate| gate.admits_flush(client, flush.prefix, format, out)) {
+            let serve = |batch: &mut RequestBatch<'_>, out: &mut Output| {
+                admin::flush::multiplexed(batch, admin::keys_of(gate), flush, format, out);
+            };
+            serve_by(flush.deadline_ms, batch, format, &mut self.replies, serve);
+        }
+        Step::FlushReplies(used)
+    }
+
     fn end_batch(&mut self, batch: RequestBatch<'_>, timer: BatchTimer<'_>, out: &mut Output) {
         let client = batch.client();
         let Some(mut waiting) = batch.end() else {
@@ -334,20 +384,58 @@ fn serve(
     out: &mut Output,
 ) {
     let client = batch.client();
-    let now = cluster_now(client);
     let format = format_of(item);
-    if item.deadline_ms <= now.unix_ms() {
+    serve_by(item.deadline_ms, batch, format, out, |batch, out| {
+        let request = &request_of(client, item, value);
+        let format = &ReplyFormat::Mux(format);
+        match item.write.map(|write| tag_of(write, cluster_now(client))) {
+            None => batch.serve(request, format, None, out),
+            Some(tag) => batch.serve_tagged(request, tag, format, shared, out),
+        }
+    });
+}
+
+/// Serves a request unless its deadline has passed, and has it end then.
+#[inline]
+fn serve_by(
+    deadline_ms: u64,
+    batch: &mut RequestBatch<'_>,
+    format: MuxFormat,
+    out: &mut Output,
+    serve: impl FnOnce(&mut RequestBatch<'_>, &mut Output),
+) {
+    let client = batch.client();
+    let left_ms = deadline_ms.saturating_sub(cluster_now(client).unix_ms());
+    if left_ms == 0 {
         return format.write(MuxResult::Late, out.bytes());
     }
     client.worker().mark_requests_fresh();
-    let request = &request_of(client, item, value);
-    let format = &ReplyFormat::Mux(format);
-    match item.write {
-        None => batch.serve(request, format, None, out),
-        Some(write) => batch.serve_tagged(request, tag_of(write, now), format, shared, out),
+    serve(batch, out);
+    batch.end_by(client.now().after_ms(left_ms.min(client.worker().rpc().deadline_ms())));
+}
+
+#[cold]
+fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Output) {
+    let no_facts = |_| MemberFacts::default();
+    let alone = || Side::new(view, view.nodes(), std::iter::empty(), no_facts, Duration::ZERO);
+    let side = view.side().cloned().unwrap_or_else(alone);
+    let has_majority = side.has_majority();
+    let mut body = Vec::new();
+    for member in side.members() {
+        let address = if has_majority || member.serves { "" } else { &member.client };
+        let SideMember { node, serves, serves_since, .. } = *member;
+        MuxMember { node: node.0, serves, serves_since, address }.write(&mut body);
     }
-    let left_ms = (item.deadline_ms - now.unix_ms()).min(client.worker().rpc().deadline_ms());
-    batch.end_by(client.now().after_ms(left_ms));
+    let head = MuxReply::View {
+        fingerprint: view.fingerprint(),
+        clock_ms: now.unix_ms(),
+        is_strict: told.is_strict,
+        has_majority,
+        is_outdated: told.is_outdated,
+        detection_ms: side.detection_time().as_millis() as u32,
+    };
+    head.write_head(body.len(), out.bytes());
+    out.bytes().append(&mut body);
 }
 
 fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]) -> Request<'a> {
@@ -389,6 +477,9 @@ fn tag_of(MuxWrite { id, attempt }: MuxWrite, now: Timestamp) -> WriteTag {
         }
         MuxAttempt::Removal { accepted_ms } => {
             WriteAttempt::Removal { created_before_ms: accepted_ms.min(now_ms) + REMOVAL_MARGIN_MS }
+        }
+        MuxAttempt::Undo { first_sent_ms } => {
+            WriteAttempt::Undo { first_sent_ms: first_sent_ms.min(now_ms) }
         }
     };
     WriteTag { id: WriteId::of_batch(id), attempt }

@@ -11,8 +11,8 @@
 mod reply;
 mod request;
 
-pub use reply::{MuxFormat, MuxReply, MuxResult, NodeLimits};
-pub use request::{MuxAttempt, MuxItem, MuxRequest, MuxWrite, ProxyFigures};
+pub use reply::{MuxFormat, MuxMember, MuxReply, MuxResult, NodeLimits};
+pub use request::{FlushTiming, MuxAttempt, MuxFlush, MuxItem, MuxRequest, MuxWrite, ProxyFigures};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::Writer;
@@ -84,11 +84,17 @@ impl<'a, H: BorrowDecode<'a, ()>> MuxFrame<H> {
 fn write_head(head: &impl Encode, body_len: usize, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; PREFIX_BYTES]);
-    let written = bincode::encode_into_writer(head, HeadWriter(out), CODEC);
+    write_value(head, out);
     let head_len = out.len() - start - PREFIX_BYTES;
-    debug_assert!(written.is_ok() && head_len <= HEAD_BYTES_MAX, "{written:?} in {head_len} bytes");
+    debug_assert!(head_len <= HEAD_BYTES_MAX, "a head of {head_len} bytes");
     out[start..][..2].copy_from_slice(&(head_len as u16).to_le_bytes());
     out[start + 2..][..4].copy_from_slice(&(body_len as u32).to_le_bytes());
+}
+
+#[inline]
+fn write_value(value: &impl Encode, out: &mut Vec<u8>) {
+    let written = bincode::encode_into_writer(value, HeadWriter(out), CODEC);
+    debug_assert!(written.is_ok(), "{written:?}");
 }
 
 struct HeadWriter<'a>(&'a mut Vec<u8>);

@@ -1,5 +1,6 @@
 //! The frames that a node sends.
 
+use super::InvalidFrame;
 use crate::item::{Failure, Outcome, Response};
 use bincode::{BorrowDecode, Encode};
 
@@ -20,8 +21,8 @@ pub enum MuxReply<'a> {
         /// What it accepts.
         limits: NodeLimits,
     },
-    /// The body has the IDs of the nodes that this node lets serve, in eight bytes each. It comes before the
-    /// first reply that is given with this view of the cluster.
+    /// The node's view of the cluster, whose [members](MuxMember) are in the body. It comes before the first
+    /// reply that is given with this view.
     View {
         /// The fingerprint of the view, as in `stats ring`.
         fingerprint: u64,
@@ -29,6 +30,12 @@ pub enum MuxReply<'a> {
         clock_ms: u64,
         /// Whether a read that gets no answer is to be an error, and not a miss.
         is_strict: bool,
+        /// Whether the serving members are more than half of the last ring that a majority has agreed on.
+        has_majority: bool,
+        /// Whether the node has stalled or stepped down, so that it may have missed changes.
+        is_outdated: bool,
+        /// How long a node takes to notice that it is cut off.
+        detection_ms: u32,
     },
     /// The reply to a ping.
     Pong {
@@ -42,6 +49,37 @@ impl MuxReply<'_> {
     #[inline]
     pub fn write_head(&self, body_len: usize, out: &mut Vec<u8>) {
         super::write_head(self, body_len, out);
+    }
+}
+
+/// A node that a view lets serve, or that its writes go without.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct MuxMember<'a> {
+    /// Its ID.
+    pub node: u64,
+    /// Whether it serves.
+    pub serves: bool,
+    /// When it last began to serve, at the latest. A node catches up before each such term of service.
+    pub serves_since: u64,
+    /// Where a client may find the majority: the member's address, if neither it serves nor the view has one.
+    pub address: &'a str,
+}
+
+impl<'a> MuxMember<'a> {
+    /// Appends the member to the body of a view.
+    pub fn write(&self, body: &mut Vec<u8>) {
+        super::write_value(self, body);
+    }
+
+    /// Reads the next member in the body of a view.
+    ///
+    /// # Errors
+    /// If the bytes are no member.
+    pub fn take(body: &mut &'a [u8]) -> Result<Self, InvalidFrame> {
+        let (member, len) =
+            bincode::borrow_decode_from_slice(body, super::CODEC).map_err(|_| InvalidFrame)?;
+        *body = &body[len..];
+        Ok(member)
     }
 }
 

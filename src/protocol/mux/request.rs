@@ -20,6 +20,8 @@ pub enum MuxRequest<'a> {
         /// Its figures.
         figures: ProxyFigures,
     },
+    /// A flush. Its reply is like that to a delete.
+    Flush(MuxFlush<'a>),
 }
 
 impl MuxRequest<'_> {
@@ -81,6 +83,35 @@ pub enum MuxAttempt {
         /// When the write was accepted, at the latest. Items that were created since are spared.
         accepted_ms: u64,
     },
+    /// It has failed, and the item that it has created or won is to be removed, if the receipts show one. It
+    /// must be past its deadline or answered. The operation is ignored.
+    Undo {
+        /// The time that the first attempt has named.
+        first_sent_ms: u64,
+    },
+}
+
+/// `flush_all` or `flush_prefix`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct MuxFlush<'a> {
+    /// The number that its reply repeats.
+    pub number: u32,
+    /// The node neither begins nor continues it after this time.
+    pub deadline_ms: u64,
+    /// Empty for all keys that the user may flush.
+    pub prefix: &'a [u8],
+    /// Which items it removes.
+    pub timing: FlushTiming,
+}
+
+/// When a flush takes effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum FlushTiming {
+    /// So many milliseconds after it arrives. It removes all that there is then.
+    After(u64),
+    /// It should have taken effect at this time, at the latest. It removes what was created before, and what
+    /// has been derived from that, so it is safe to repeat.
+    Late(u64),
 }
 
 /// What a proxy tells the nodes about itself.

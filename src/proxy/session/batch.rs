@@ -43,6 +43,7 @@ pub(crate) struct ProxyBatch {
     written: (usize, usize),
     has_writes: bool,
     has_timed_out: bool,
+    has_hung_up: bool,
     /// The memory that the requests take while the nodes have them.
     sent_bytes: usize,
     stage: BatchStage,
@@ -108,6 +109,7 @@ impl ProxyBatch {
         self.written = (0, 0);
         self.has_writes = false;
         self.has_timed_out = false;
+        self.has_hung_up = false;
         self.window = None;
         is_small
     }
@@ -185,6 +187,20 @@ impl ProxyBatch {
             let requests = mem::take(&mut self.requests);
             self.sent_bytes = requests.memory_bytes();
             self.stage = BatchStage::Sent(thread.client().submit(requests, pace));
+        }
+    }
+
+    /// Whether the nodes have a write whose client is still thought to be waiting.
+    #[inline]
+    pub(super) fn has_awaited_write(&self) -> bool {
+        self.has_writes && !self.has_hung_up && matches!(self.stage, BatchStage::Sent(_))
+    }
+
+    /// Tells that the client has closed its side of the connection.
+    pub(super) fn hang_up(&mut self) {
+        self.has_hung_up = true;
+        if let BatchStage::Sent(pending) = &self.stage {
+            pending.hang_up();
         }
     }
 

@@ -213,7 +213,12 @@ impl Errand {
         tokio::spawn(async move {
             let last = match self {
                 Self::Flush { prefix, due, format } => {
-                    let reply = flush_reply(&client.flush(&prefix, due).await, &format);
+                    let outcome = tokio::select! {
+                        biased;
+                        outcome = client.flush(&prefix, due) => outcome,
+                        () = sender.closed() => return,
+                    };
+                    let reply = flush_reply(&outcome, &format);
                     let _ = sender.send(ReplyPiece::Bytes(reply)).await;
                     ReplyPiece::End
                 }
@@ -243,7 +248,7 @@ fn flush_reply(outcome: &FlushOutcome, format: &ReplyFormat<'_>) -> Vec<u8> {
         (FlushOutcome::Refused(line), _) => {
             format.render_denial(format!("{line}\r\n").as_bytes(), &mut out);
         }
-        (FlushOutcome::Owed, _) => format.render_failure(Failure::Unacknowledged, &mut out),
+        (FlushOutcome::Pending, _) => format.render_failure(Failure::Unacknowledged, &mut out),
     }
     out
 }

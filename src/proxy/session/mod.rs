@@ -8,7 +8,7 @@ mod commands;
 
 pub(crate) use batch::ProxyBatch;
 
-use crate::thread::ProxyThread;
+use crate::thread::{PAUSE_MAX, ProxyThread};
 use batch::{Delivery, write_answer};
 use bincode::config::standard;
 use bincode::{Decode, Encode};
@@ -39,9 +39,6 @@ const SEED: u64 = 0;
 
 /// A client that hangs up sooner than this while it waits for memory has not timed out, but wants no reply.
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
-
-/// A write that has waited this long for memory is refused, as it is by a node.
-const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Handles the requests of one connection.
 #[derive(Debug)]
@@ -154,7 +151,7 @@ impl ProxySession {
     #[inline]
     fn begin_batch(&mut self) -> Box<ProxyBatch> {
         let now = self.thread.client().now();
-        if self.thread.is_catching_up(now) {
+        if self.thread.has_expired_input(now) {
             self.late = self.late.max(LateWrites::NextBatch);
         }
         self.thread.new_batch(now)
@@ -505,6 +502,17 @@ impl ConnectionHandler for ProxySession {
             if has_hung_up {
                 self.late = LateWrites::All;
             }
+        }
+    }
+
+    #[inline]
+    fn watches_for_hang_up(&self) -> bool {
+        matches!(&self.awaited, AwaitedReply::Batch(batch, _) if batch.has_awaited_write())
+    }
+
+    fn client_hung_up(&mut self) {
+        if let AwaitedReply::Batch(batch, _) = &mut self.awaited {
+            batch.hang_up();
         }
     }
 

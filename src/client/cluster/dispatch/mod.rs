@@ -1,50 +1,55 @@
-//! Sees each request through to its answer: chooses its node, sends it again when that node is lost or
-//! silent, ends it at its deadline, and removes the key of a `set` or a `delete` that has failed.
+//! Sees each request through to its answer: chooses its node, sends it again when that node is lost or silent,
+//! and ends it at its deadline. If a write fails, it cleans up: it removes the old value after a `set` or a
+//! `delete`, and the lock after an `add`.
 //!
-//! Nothing here does I/O or reads a clock. Requests, frames and ticks come in, and frames go out.
+//! Nothing here does I/O or reads a clock, so the simulation runs the very same code. Its methods are of four kinds:
+//!
+//! 1. A caller's requests: [`submit`](Dispatch::submit), then [`poll_batch`](Dispatch::poll_batch) until they
+//!    come back, and the same for a flush.
+//! 2. What has happened: [`handle_input`](Dispatch::handle_input), [`link_ended`](Dispatch::link_ended), and a
+//!    [`tick`](Dispatch::tick) every [`TICK_MS`].
+//! 3. What to do with the links: open those of [`addresses`](Dispatch::addresses), send what
+//!    [`fill`](Dispatch::fill) encodes, and close one that [`is_over`](Dispatch::is_over).
+//! 4. What has to outlive the process: [`take_update`](Dispatch::take_update), before any answer is passed on.
 
-use super::peer::{
-    LinkKind, NodeContact, NodePeer, NodeView, OpenContact, RequestRef, SentRequest,
-};
+mod flushes;
+mod frames;
+
+pub use flushes::FlushOutcome;
+pub use frames::LinkInput;
+
+use super::ledger::{JournalUpdate, Ledger, List};
+use super::peer::{Job, LinkKind, NodeContact, NodePeer, RequestRef, SentRequest};
 use super::peers::{NodePeers, RouteKind};
-use super::removals::{OwedRemoval, OwedRemovals};
+use super::pending::{Cleanup, CleanupKind, PendingList};
 use super::requests::{KeptAnswer, ReplyRoom, RequestSet};
-use super::side::ClusterSide;
-use bincode::{Decode, Encode};
-use bytes::Bytes;
+use crate::ring::ClusterRing;
+use flushes::OpenFlush;
+use frames::FrameBody;
 use ringcached_protocol::item::{
-    Delete, Failure, HashedKey, Key, Op, Request, Timestamp, Wanted, WantedValue,
+    Delete, Failure, HashedKey, Key, Op, Outcome, Request, StoreMode, Timestamp, Wanted,
 };
-use ringcached_protocol::mux::{
-    InvalidFrame, MuxAttempt, MuxItem, MuxReply, MuxRequest, MuxResult, MuxWrite, NodeLimits,
-};
-use ringcached_ring::{NodeId, ZoneId};
+use ringcached_protocol::mux::{InvalidFrame, MuxResult, NodeLimits};
+use ringcached_ring::ZoneId;
 use slab::Slab;
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use tracing::warn;
 
 /// How often waiting requests and silent nodes are looked at.
-pub(super) const TICK_MS: u64 = 10;
+pub const TICK_MS: u64 = 10;
 
 /// The memory for the values of all reads that are under way. It also bounds how much may be queued ahead of
 /// a small reply.
 const ROOM_BYTES: usize = 8 << 20;
 
-/// A read gets this part of what is left of it, within these bounds.
-const ROOM_PARTS: usize = 32;
-const ROOM_BYTES_MIN: usize = 1 << 10;
-const ROOM_BYTES_MAX: usize = 128 << 10;
-
 /// A node that is short of memory makes a connection wait if a request has 4 KiB, so those go on the bulk link.
 const MAIN_LINK_VALUE_BYTES_MAX: usize = 3 << 10;
 
-/// A link is given this many bytes at a time.
-const OUTPUT_BYTES_HIGH: usize = 64 << 10;
-
-/// The removals that are under way at a time.
-const REMOVALS_PER_BATCH: usize = 512;
+/// The cleanups that are under way at a time.
+const CLEANUPS_PER_BATCH: usize = 512;
 
 /// A read ends when so many nodes have failed it. Each has asked all owners.
 const READ_FAILURES_MAX: u8 = 2;
@@ -52,25 +57,39 @@ const READ_FAILURES_MAX: u8 = 2;
 /// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
 const OVERDUE_PARTS: u64 = 8;
 
+/// A caller that hangs up sooner than this has not timed out, but wants no reply.
+const CALLER_TIMEOUT_MS_MIN: u64 = 50;
+
+/// How often the side is chosen again although nothing has arrived, because some of its conditions expire.
+const SIDE_REVIEW_MS: u64 = 50;
+
 /// The requests of a client, and all that it knows of the cluster.
 #[derive(Debug)]
-pub(super) struct Dispatch {
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+pub struct Dispatch {
     peers: NodePeers,
     batches: Slab<OpenBatch>,
-    /// The serial of the last batch, and the ID of the last write.
+    flushes: BTreeMap<u64, OpenFlush>,
+    flush_turn: usize,
+    /// The serial of the last batch or flush, and the ID of the last write.
     serial: u64,
     last_write: u64,
     policy: DispatchPolicy,
     room_bytes: usize,
-    removals: OwedRemovals,
-    /// The last key whose removal was tried, and whether that batch is under way.
-    removed_until: Box<[u8]>,
-    is_removing: bool,
-    one_sided: OneSidedWrites,
+    ledger: Ledger,
+    /// The unfinished writes whose callers have hung up, by their keys and IDs, and when each was accepted.
+    orphans: BTreeMap<(Box<[u8]>, u64), Timestamp>,
+    /// The last key whose cleanup was tried, and whether that batch is under way.
+    cleaned_until: Box<[u8]>,
+    is_cleaning: bool,
+    /// Whether a write has changed which nodes may be used, and when that was last worked out.
+    has_side_news: bool,
+    side_chosen_at: Timestamp,
     limits: Option<NodeLimits>,
     is_strict: bool,
-    /// When the last tick was, and the serial of the last batch by then.
+    /// When the last tick was, whether it was late, and the serial of the last batch by then.
     ticked_at: Timestamp,
+    was_tick_late: bool,
     ticked_serial: u64,
     counts: DispatchCounts,
     /// The lists of batches that are over.
@@ -79,11 +98,13 @@ pub(super) struct Dispatch {
 
 /// How a client treats its requests.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DispatchPolicy {
-    pub(super) deadline_ms: u64,
+pub struct DispatchPolicy {
+    /// The longest time for a request.
+    pub deadline_ms: u64,
     /// Whether requests fail at once while no node can be reached, and don't wait for one to come back.
-    pub(super) fails_fast: bool,
-    pub(super) zone: Option<ZoneId>,
+    pub fails_fast: bool,
+    /// The zone whose copies reads prefer.
+    pub zone: Option<ZoneId>,
 }
 
 /// What has happened to the requests of a client.
@@ -93,28 +114,12 @@ pub struct DispatchCounts {
     pub reads_hedged: u64,
     /// Writes that were sent again, because their outcome was unknown.
     pub writes_retried: u64,
-    /// Reads that missed because their key was waiting to be removed.
+    /// Reads that missed because a write of their key had yet to be cleaned up.
     pub reads_hidden: u64,
-    /// Keys that were removed after a write had failed.
+    /// Keys that were cleaned up after a write had failed.
     pub keys_removed: u64,
-    /// Moves to another side of a partition.
+    /// Moves to another side of a partition that lacks some writes.
     pub side_changes: u64,
-}
-
-/// The writes that were acknowledged while some node was not in use. If that node is on the other side of
-/// a partition, and the client moves there, they become removals.
-#[derive(Debug, Default)]
-struct OneSidedWrites {
-    keys: OwedRemovals,
-    acknowledged_by: BTreeSet<NodeId>,
-}
-
-/// The writes that a client hands over to its successor.
-#[derive(Clone, Debug, Default, Encode, Decode)]
-pub(super) struct OwedWrites {
-    removals: OwedRemovals,
-    one_sided: OwedRemovals,
-    acknowledged_by: Vec<u64>,
 }
 
 /// How long a batch may take.
@@ -136,16 +141,21 @@ struct OpenBatch {
     deadline: Timestamp,
     pace: BatchPace,
     caller: BatchCaller,
+    /// Whether the caller has timed out, so that it won't release a lock that it gets.
+    has_given_up: bool,
 }
 
 #[derive(Debug)]
 enum BatchCaller {
-    Waiting(Option<Waker>),
-    /// It has given up. Its writes are finished all the same.
+    Waiting(KeptWaker),
+    /// It is not going to take the answers. Its writes are finished all the same.
     Gone,
-    /// The batch only carries out removals.
-    Remover,
+    /// The batch only carries out cleanups.
+    Cleaner,
 }
+
+#[derive(Debug, Default)]
+struct KeptWaker(Option<Waker>);
 
 /// How far one request has got.
 #[derive(Debug, Default)]
@@ -159,45 +169,44 @@ struct RequestProgress {
     failures: u8,
     /// The time that the first attempt at a write has named.
     first_sent_ms: Option<u64>,
-    /// The removal that has to succeed first, so that the write does not build on an outdated value.
-    removal: Option<OwedRemoval>,
-    /// An acknowledgement from a peer that disagrees with the side. It counts once they agree.
-    held_back: Option<Box<(usize, KeptAnswer)>>,
+    /// The cleanup that has to succeed first, so that the write neither builds on an outdated value nor is undone.
+    cleanup: Option<Cleanup>,
+    /// The last pending flush for which the key has been removed.
+    flushed_for: Option<u64>,
 }
 
-/// The body of a frame.
-#[derive(Debug)]
-pub(super) enum FrameBody<'a> {
-    Borrowed(&'a [u8]),
-    Owned(Bytes),
-}
-
-impl FrameBody<'_> {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Borrowed(bytes) => bytes,
-            Self::Owned(bytes) => bytes,
-        }
-    }
+/// What stands between a request and its node.
+enum Obstacle {
+    /// The key's value may be outdated.
+    Hidden,
+    /// Another write of the key has to end.
+    Wait,
+    Cleanup(Cleanup),
 }
 
 impl Dispatch {
     /// `first_write` has to be random, so that no two clients use the same IDs.
-    pub(super) fn new(policy: DispatchPolicy, first_write: u64, now: Timestamp) -> Self {
+    #[must_use]
+    pub fn new(policy: DispatchPolicy, first_write: u64, now: Timestamp) -> Self {
         Self {
             peers: NodePeers::new(policy.zone),
             batches: Slab::new(),
+            flushes: BTreeMap::new(),
+            flush_turn: 0,
             serial: 0,
             last_write: first_write,
             policy,
             room_bytes: ROOM_BYTES,
-            removals: OwedRemovals::default(),
-            removed_until: Box::default(),
-            is_removing: false,
-            one_sided: OneSidedWrites::default(),
+            ledger: Ledger::default(),
+            orphans: BTreeMap::new(),
+            cleaned_until: Box::default(),
+            is_cleaning: false,
+            has_side_news: false,
+            side_chosen_at: now,
             limits: None,
             is_strict: false,
             ticked_at: now,
+            was_tick_late: false,
             ticked_serial: 0,
             counts: DispatchCounts::default(),
             spare_progress: Vec::new(),
@@ -208,25 +217,17 @@ impl Dispatch {
         &self.peers
     }
 
-    /// Changes the peers, and chooses the side again.
-    pub(super) fn change_peers(&mut self, change: impl FnOnce(&mut NodePeers), now: Timestamp) {
-        change(&mut self.peers);
-        self.choose_side(now);
-    }
-
     pub(super) fn peer_mut(&mut self, peer: usize) -> &mut NodePeer {
         self.peers.get_mut(peer)
     }
 
-    pub(super) fn removals(&self) -> &OwedRemovals {
-        &self.removals
+    pub(super) fn pending(&self) -> &PendingList {
+        self.ledger.pending()
     }
 
-    pub(super) fn removals_mut(&mut self) -> &mut OwedRemovals {
-        &mut self.removals
-    }
-
-    pub(super) fn counts(&self) -> DispatchCounts {
+    /// What has happened to the requests so far.
+    #[must_use]
+    pub fn counts(&self) -> DispatchCounts {
         self.counts
     }
 
@@ -238,22 +239,70 @@ impl Dispatch {
         self.is_strict
     }
 
-    /// Whether any request or removal is unfinished.
-    pub(super) fn has_work(&self) -> bool {
-        !self.batches.is_empty() || !self.removals.is_empty()
+    /// Whether any request or cleanup is unfinished.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        !self.batches.is_empty() || !self.flushes.is_empty() || !self.ledger.pending().is_empty()
+    }
+
+    /// Sets the addresses that the user has given, and those that their names lead to.
+    pub fn set_seeds(&mut self, seeds: Vec<String>, now: Timestamp) {
+        self.peers.set_seeds(seeds);
+        self.peers.want_addresses(now);
+        self.choose_side(now);
+    }
+
+    /// Routes by this ring from now on.
+    pub fn set_ring(&mut self, ring: ClusterRing, now: Timestamp) {
+        self.peers.set_ring(ring);
+        self.peers.want_addresses(now);
+        self.choose_side(now);
+    }
+
+    /// Names the cluster by the seed of its ring, before the first link to it is used.
+    pub fn set_cluster(&mut self, seed: u64, now: Timestamp) {
+        self.ledger.set_cluster(seed, now);
+    }
+
+    /// The number and the address of each peer, whose main link has to be kept open.
+    pub fn addresses(&self) -> impl Iterator<Item = (usize, &Arc<str>)> {
+        self.peers.iter().map(|(number, peer)| (number, &peer.address))
+    }
+
+    /// Forgets a peer whose links are closed, unless it is still wanted. Returns whether it has.
+    pub fn forget_unless_wanted(&mut self, peer: usize) -> bool {
+        self.peers.forget_unless_wanted(peer)
+    }
+
+    /// The address to read the ring from, if it has changed.
+    #[must_use]
+    pub fn ring_source(&self) -> Option<&Arc<str>> {
+        let informant = self.peers.informant()?;
+        let known = self.peers.ring().map(|ring| ring.fingerprint);
+        (known != Some(informant.view()?.fingerprint)).then_some(&informant.address)
+    }
+
+    /// Whether a link has a request to send. The bulk link is only opened then.
+    pub fn has_unsent(&mut self, peer: usize, kind: LinkKind) -> bool {
+        self.peers.get_mut(peer).link(kind).has_unsent()
+    }
+
+    /// Whether a link has to be closed. Ask about once a second.
+    pub fn is_over(&mut self, peer: usize, kind: LinkKind, now: Timestamp) -> bool {
+        self.peers.get_mut(peer).is_over(kind, self.policy.deadline_ms, now)
     }
 
     /// Begins a batch, and returns its slot.
-    pub(super) fn submit(
-        &mut self,
-        requests: RequestSet,
-        pace: BatchPace,
-        now: Timestamp,
-    ) -> usize {
+    pub fn submit(&mut self, requests: RequestSet, pace: BatchPace, now: Timestamp) -> usize {
         let len = requests.len();
-        let slot = self.open(requests, pace, BatchCaller::Waiting(None), now);
+        let slot = self.open(requests, pace, BatchCaller::Waiting(KeptWaker::default()), now);
         (0..len).for_each(|number| self.advance(slot, number, now));
         slot
+    }
+
+    fn next_write(&mut self) -> u64 {
+        self.last_write = self.last_write.wrapping_add(1);
+        self.last_write
     }
 
     fn open(
@@ -264,10 +313,12 @@ impl Dispatch {
         now: Timestamp,
     ) -> usize {
         let mut progress = self.spare_progress.pop().unwrap_or_default();
-        progress.extend((0..requests.len()).map(|_| {
-            self.last_write = self.last_write.wrapping_add(1);
-            RequestProgress { write: self.last_write, ..RequestProgress::default() }
-        }));
+        progress.extend(
+            (0..requests.len()).map(|_| RequestProgress {
+                write: self.next_write(),
+                ..RequestProgress::default()
+            }),
+        );
         self.serial += 1;
         let parts = if pace == BatchPace::Overdue { OVERDUE_PARTS } else { 1 };
         self.batches.insert(OpenBatch {
@@ -279,26 +330,53 @@ impl Dispatch {
             deadline: now.after_ms(self.policy.deadline_ms.div_ceil(parts)),
             pace,
             caller,
+            has_given_up: false,
         })
     }
 
     /// Takes the requests of a batch back once all are answered.
-    pub(super) fn poll_batch(&mut self, slot: usize, waker: &Waker) -> Poll<RequestSet> {
+    pub fn poll_batch(&mut self, slot: usize, waker: &Waker) -> Poll<RequestSet> {
         let batch = &mut self.batches[slot];
         if batch.unanswered == 0 {
             return Poll::Ready(self.close(slot));
         }
-        if !matches!(&batch.caller, BatchCaller::Waiting(Some(known)) if known.will_wake(waker)) {
-            batch.caller = BatchCaller::Waiting(Some(waker.clone()));
+        if let BatchCaller::Waiting(kept) = &mut batch.caller {
+            kept.set(waker);
         }
         Poll::Pending
     }
 
+    /// Records that the caller of a batch has closed its connection. It may go on through another as if its
+    /// writes were done, so their keys miss until they are, and later writes wait. If it has timed out, it won't
+    /// release a lock that it gets, so that is undone, and the answer becomes a failure.
+    pub fn hang_up(&mut self, slot: usize, now: Timestamp) {
+        let has_timed_out = now >= self.batches[slot].accepted.after_ms(CALLER_TIMEOUT_MS_MIN);
+        self.orphan(slot, has_timed_out, now);
+    }
+
     /// Lets a batch go on without its caller.
-    pub(super) fn abandon(&mut self, slot: usize) {
+    pub fn abandon(&mut self, slot: usize, now: Timestamp) {
+        self.orphan(slot, true, now);
         self.batches[slot].caller = BatchCaller::Gone;
         if self.batches[slot].unanswered == 0 {
             self.close(slot);
+        }
+    }
+
+    fn orphan(&mut self, slot: usize, has_given_up: bool, now: Timestamp) {
+        let batch = &mut self.batches[slot];
+        batch.has_given_up |= has_given_up;
+        for number in 0..batch.requests.len() {
+            let request = batch.requests.request(number);
+            if batch.requests.is_answered(number) {
+                if has_given_up && batch.has_taken_lock(number) {
+                    batch.undo(number, now, &mut self.ledger);
+                    batch.requests.set_answer(number, KeptAnswer::Failed(Failure::Unacknowledged));
+                }
+            } else if request.op.outdates_item() || may_take_lock(&request) {
+                let key = (request.key.bytes().into(), batch.progress[number].write);
+                self.orphans.insert(key, batch.accepted);
+            }
         }
     }
 
@@ -312,67 +390,108 @@ impl Dispatch {
     }
 
     /// Has a key removed whose `set` or `delete` is never going to be sent.
-    pub(super) fn remove_later(&mut self, key: &[u8], now: Timestamp) {
-        self.last_write = self.last_write.wrapping_add(1);
-        self.removals.add(key, OwedRemoval { write: self.last_write, accepted_ms: now.unix_ms() });
+    pub fn remove_later(&mut self, key: &[u8], now: Timestamp) {
+        let removal = Cleanup::removal(self.next_write(), now);
+        self.ledger.add(List::Pending, key, removal);
     }
 
-    /// Records a flush that a node has acknowledged.
-    pub(super) fn record_flush(&mut self, node: NodeId, prefix: &[u8], due: Timestamp) {
-        if !self.peers.is_whole() {
-            self.one_sided.keys.add_flush(prefix, due);
-            self.one_sided.acknowledged_by.insert(node);
-        }
+    /// Whether a request had better fail than wait for a node.
+    fn is_hopeless(&self) -> bool {
+        self.policy.fails_fast && !self.peers.may_answer_within(self.policy.deadline_ms)
     }
 
     /// Takes the next step for a request that has no answer, if there is one to take now.
     fn advance(&mut self, slot: usize, number: usize, now: Timestamp) {
-        let Some(batch) = self.batches.get_mut(slot) else { return };
-        if batch.requests.is_answered(number) {
+        let Some(batch) = self.batches.get(slot) else { return };
+        if batch.requests.is_answered(number) || now >= batch.deadline {
             return;
         }
-        let progress = &mut batch.progress[number];
+        let progress = &batch.progress[number];
         let request = batch.requests.request(number);
-        let was_sent = progress.sends > 0;
-        if let Some(held) = progress.held_back.take_if(|held| self.peers.get(held.0).is_accepted) {
-            return self.acknowledge(slot, number, held.0, held.1, now);
-        }
-        if now >= batch.deadline {
-            return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
-        }
-        if progress.held_back.is_some() {
-            return;
-        }
-        let key = request.key.bytes();
-        let is_new = !was_sent && progress.asked.is_empty() && progress.removal.is_none();
-        if is_new && !self.removals.is_empty() {
-            let removal = self.removals.of_key(key);
-            let owes_flush = self.removals.owes_flush_of(key, now);
-            if removal.is_some() || owes_flush {
-                if request.reads() {
-                    self.counts.reads_hidden += 1;
-                    return self.finish(slot, number, KeptAnswer::MISS, now);
-                }
-                let has_hope = batch.pace == BatchPace::Usual
-                    && (!self.policy.fails_fast
-                        || self.peers.may_answer_within(self.policy.deadline_ms));
-                if !has_hope {
-                    return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
-                }
-                // Even a `set` waits for a flush, which would otherwise undo it.
-                if owes_flush {
-                    return;
-                }
-                progress.removal = if request.op.discards_value() { None } else { removal };
-            }
-        }
         // A write that may have no effect leaves no receipt then, so its second attempt could take effect later.
         let may_overlap = request.reads() || request.op.outdates_item();
-        let is_in_good_hands = |&peer: &usize| !may_overlap || self.peers.get(peer).is_responsive();
-        if progress.asked.iter().any(is_in_good_hands) {
+        let is_in_flight = |&peer: &usize| !may_overlap || self.peers.get(peer).is_responsive();
+        if progress.asked.iter().any(is_in_flight) {
             return;
         }
-        let room = batch.requests.room(number);
+        // This is checked before every attempt, because the client may have changed sides since the last one.
+        let may_be_blocked = !self.ledger.pending().is_empty() || !self.orphans.is_empty();
+        if may_be_blocked && !self.clear_obstacle(slot, number, now) {
+            return;
+        }
+        self.send(slot, number, now);
+    }
+
+    /// Returns whether a request can be sent, perhaps with a cleanup in its place.
+    #[cold]
+    fn clear_obstacle(&mut self, slot: usize, number: usize, now: Timestamp) -> bool {
+        let batch = &self.batches[slot];
+        let Some(obstacle) = self.obstacle(batch, number, now) else { return true };
+        let was_sent = batch.progress[number].sends > 0;
+        match obstacle {
+            Obstacle::Hidden => {
+                self.counts.reads_hidden += 1;
+                self.finish(slot, number, KeptAnswer::MISS, now);
+            }
+            _ if batch.pace == BatchPace::Overdue || self.is_hopeless() => {
+                self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
+            }
+            Obstacle::Wait => {}
+            Obstacle::Cleanup(cleanup) => {
+                self.batches[slot].progress[number].cleanup = Some(cleanup);
+                return true;
+            }
+        }
+        false
+    }
+
+    fn obstacle(&self, batch: &OpenBatch, number: usize, now: Timestamp) -> Option<Obstacle> {
+        let progress = &batch.progress[number];
+        let request = batch.requests.request(number);
+        let key = request.key.bytes();
+        let cleanups = self.ledger.pending().of_key(key);
+        let flush = self.ledger.pending().flush_of(key, now);
+        let orphaned_at = self.last_orphan_before(key, progress.write, batch.accepted);
+        if request.reads() {
+            // A caller that has hung up at once has a right to its write, which is about to be done.
+            let is_slow = |at: Timestamp| now >= at.after_ms(CALLER_TIMEOUT_MS_MIN);
+            let is_hidden =
+                !cleanups.is_empty() || flush.is_some() || orphaned_at.is_some_and(is_slow);
+            return if is_hidden {
+                Some(Obstacle::Hidden)
+            } else {
+                orphaned_at.map(|_| Obstacle::Wait)
+            };
+        }
+        if progress.cleanup.is_some() || !progress.asked.is_empty() {
+            return None;
+        }
+        if orphaned_at.is_some() {
+            return Some(Obstacle::Wait);
+        }
+        // The flush itself may not finish for as long as some fault lasts, so only this key is removed.
+        let flush = flush.filter(|flush| progress.flushed_for != Some(flush.write));
+        let is_needed = |cleanup: &Cleanup| !cleanup.is_removal() || !request.op.discards_value();
+        let first = cleanups.iter().copied().chain(flush).find(is_needed)?;
+        Some(if first.is_due(now) { Obstacle::Cleanup(first) } else { Obstacle::Wait })
+    }
+
+    /// When the last orphan of a key was accepted, among those that a request has to follow.
+    fn last_orphan_before(&self, key: &[u8], write: u64, accepted: Timestamp) -> Option<Timestamp> {
+        if self.orphans.is_empty() {
+            return None;
+        }
+        let of_key = self.orphans.range((key.into(), 0)..=(key.into(), u64::MAX));
+        let earlier = of_key.filter(|&(&(_, other), &at)| (at, other) < (accepted, write));
+        earlier.map(|(_, &at)| at).max()
+    }
+
+    /// Queues the next attempt at a request on a link, if any is fit for it.
+    #[inline]
+    fn send(&mut self, slot: usize, number: usize, now: Timestamp) {
+        let batch = &mut self.batches[slot];
+        let progress = &mut batch.progress[number];
+        let request = batch.requests.request(number);
         let kind = if !request.reads() {
             RouteKind::Write
         } else if request.wanted.footprint {
@@ -380,9 +499,10 @@ impl Dispatch {
         } else {
             RouteKind::Read
         };
-        let mut peer = self.peers.route(key, kind, progress.avoided.as_slice());
+        let mut peer = self.peers.route(request.key.bytes(), kind, progress.avoided.as_slice());
         if peer.is_none() && progress.asked.is_empty() {
             if self.policy.fails_fast && !self.peers.may_answer_within(self.policy.deadline_ms) {
+                let was_sent = progress.sends > 0;
                 return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
             }
             // The peer that has just failed it gets another chance at the next tick.
@@ -390,192 +510,71 @@ impl Dispatch {
         }
         let Some(peer) = peer else { return };
         let is_bulky = request.op.value().len() > MAIN_LINK_VALUE_BYTES_MAX
-            || matches!(room, ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
+            || matches!(batch.requests.room(number), ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
         let kind =
-            if is_bulky && progress.removal.is_none() { LinkKind::Bulk } else { LinkKind::Main };
+            if is_bulky && progress.cleanup.is_none() { LinkKind::Bulk } else { LinkKind::Main };
         progress.asked.push(peer);
-        self.peers.get_mut(peer).link(kind).enqueue(RequestRef {
-            slot,
-            serial: batch.serial,
-            number,
-        });
+        let job = Job::Item(RequestRef { slot, serial: batch.serial, number });
+        self.peers.get_mut(peer).link(kind).enqueue(job);
     }
 
-    /// Encodes what a link has to send. Returns a long value that has to follow `out`, if there is one.
-    pub(super) fn fill(
-        &mut self,
-        peer: usize,
-        kind: LinkKind,
-        now: Timestamp,
-        out: &mut Vec<u8>,
-    ) -> Option<Bytes> {
-        let node = self.peers.get_mut(peer);
-        let open = node.open_mut()?;
-        if kind == LinkKind::Main && open.take_ping(now) {
-            MuxRequest::Ping.write_head(0, out);
-        }
-        let clock = open.clock()?;
-        let link = node.link(kind);
-        let mut previous = None;
-        while out.len() < OUTPUT_BYTES_HIGH {
-            let at = link.next_unsent()?;
-            let Some(batch) = batch_of(&mut self.batches, at) else { continue };
-            let progress = &mut batch.progress[at.number];
-            let mut request = batch.requests.request(at.number);
-            let write = if let Some(OwedRemoval { write, accepted_ms }) = progress.removal {
-                request = removal_of(request.key);
-                let accepted_ms = clock.latest(Timestamp::from_unix_ms(accepted_ms));
-                Some(MuxWrite { id: write, attempt: MuxAttempt::Removal { accepted_ms } })
-            } else if request.reads() {
-                self.counts.reads_hedged += u64::from(progress.sends > 0);
-                None
-            } else if let Some(first_sent_ms) = progress.first_sent_ms {
-                self.counts.writes_retried += 1;
-                Some(MuxWrite { id: progress.write, attempt: MuxAttempt::Retry { first_sent_ms } })
-            } else {
-                let sent_ms = *progress.first_sent_ms.insert(clock.earliest(now));
-                Some(MuxWrite { id: progress.write, attempt: MuxAttempt::First { sent_ms } })
-            };
-            let is_removal = progress.removal.is_some();
-            progress.sends = progress.sends.saturating_add((!is_removal).into());
-            let room = batch.requests.room(at.number);
-            let shared_bytes = match room {
-                ReplyRoom::Shared if request.wanted.value != WantedValue::No => {
-                    (self.room_bytes / ROOM_PARTS).min(ROOM_BYTES_MAX)
-                }
-                _ => 0,
-            };
-            self.room_bytes -= shared_bytes;
-            let reserved_bytes = if let ReplyRoom::Reserved(bytes) = room { bytes } else { 0 };
-            let item = MuxItem {
-                number: link.record_sent(SentRequest {
-                    request: at,
-                    room_bytes: shared_bytes,
-                    is_removal,
-                }),
-                joins_previous: previous.replace(at.serial) == Some(at.serial),
-                deadline_ms: clock.earliest(batch.deadline),
-                clock_s: batch.requests.parsed_at().unix_s(),
-                room_bytes: (shared_bytes + reserved_bytes).clamp(ROOM_BYTES_MIN, u32::MAX as usize)
-                    as u32,
-                write,
-                key: request.key.key,
-                op: request.op.with_value(b""),
-                wanted: request.wanted,
-            };
-            let value = request.op.value();
-            MuxRequest::Item(item).write_head(value.len(), out);
-            match batch.requests.long_value(at.number) {
-                Some(long) if !is_removal => return Some(long.clone()),
-                _ => out.extend_from_slice(value),
-            }
-        }
-        None
-    }
-
-    /// Records that bytes have arrived from a peer.
-    #[inline]
-    pub(super) fn hear(&mut self, peer: usize, now: Timestamp) {
-        if self.peers.get_mut(peer).open_mut().is_some_and(|open| open.hear(now)) {
-            self.choose_side(now);
-        }
-    }
-
-    /// Handles a frame from a peer.
-    #[inline]
-    pub(super) fn receive(
-        &mut self,
-        peer: usize,
-        kind: LinkKind,
-        reply: MuxReply<'_>,
-        body: FrameBody<'_>,
-        now: Timestamp,
-    ) -> Result<(), InvalidFrame> {
-        let node = self.peers.get_mut(peer);
-        match (reply, node.open_mut()) {
-            (MuxReply::Item { number, result }, Some(_)) => {
-                let sent = node.link(kind).take_sent(number).ok_or(InvalidFrame)?;
-                self.room_bytes += sent.room_bytes;
-                return self.take_result(peer, sent, result, body, now);
-            }
-            (MuxReply::Hello { node: id, limits }, None) if kind == LinkKind::Main => {
-                node.contact = NodeContact::Open(Box::new(OpenContact::new(NodeId(id), now)));
-                node.link(kind).wake_writer();
-                self.limits = Some(limits);
-            }
-            // Behind a load balancer, the bulk link may lead to another node. That forwards the requests, and
-            // its clock is the same.
-            (MuxReply::Hello { .. }, Some(_)) if kind == LinkKind::Bulk => {}
-            (MuxReply::View { fingerprint, clock_ms, is_strict }, Some(_)) => {
-                let (ids, []) = body.bytes().as_chunks() else { return Err(InvalidFrame) };
-                let mut serving: Vec<_> =
-                    ids.iter().map(|&id| NodeId(u64::from_le_bytes(id))).collect();
-                serving.sort_unstable();
-                serving.dedup();
-                let is_news = serving != self.peers.side().nodes();
-                if let Some(open) = self.peers.get_mut(peer).open_mut() {
-                    open.set_view(NodeView { fingerprint, clock_ms, serving });
-                }
-                self.is_strict = is_strict;
-                if is_news {
-                    self.peers.iter_mut().for_each(NodePeer::ping);
-                }
-                self.choose_side(now);
-            }
-            (MuxReply::Pong { clock_ms }, Some(open)) => {
-                let is_first = open.clock().is_none();
-                open.hear_pong(clock_ms, now);
-                if is_first {
-                    self.choose_side(now);
-                }
-            }
-            _ => return Err(InvalidFrame),
-        }
-        Ok(())
-    }
-
+    /// Handles the reply to an attempt at a request, or at the `cleanup` of this write in its place.
     #[inline]
     fn take_result(
         &mut self,
-        peer: usize,
-        sent: SentRequest,
+        (peer, kind): (usize, LinkKind),
+        at: RequestRef,
+        cleanup: Option<u64>,
         result: MuxResult<'_>,
         body: FrameBody<'_>,
         now: Timestamp,
     ) -> Result<(), InvalidFrame> {
-        let RequestRef { slot, number, .. } = sent.request;
-        let Some(batch) = batch_of(&mut self.batches, sent.request) else { return Ok(()) };
+        let RequestRef { slot, number, serial } = at;
+        let Some(batch) = batch_of(&mut self.batches, at) else { return Ok(()) };
         let progress = &mut batch.progress[number];
-        if sent.is_removal != progress.removal.is_some() {
+        if cleanup != progress.cleanup.map(|cleanup| cleanup.write) {
             return Ok(());
         }
         progress.asked.retain(|&mut asked| asked != peer);
         let request = batch.requests.request(number);
         let reads = request.reads();
         let answer = match result {
+            // The node's view has changed since it was chosen, and may lack the client's earlier writes.
+            MuxResult::Done(_) if serial > self.peers.get_mut(peer).link(kind).last_batch => {
+                if reads || request.op.outdates_item() || cleanup.is_some() {
+                    self.lose(peer, at, now);
+                    return Ok(());
+                }
+                KeptAnswer::Failed(Failure::Unacknowledged)
+            }
             MuxResult::Done(response) => {
-                let has_value = !sent.is_removal && response.has_value(request.wanted);
+                let has_value = cleanup.is_none() && response.has_value(request.wanted);
                 let value_len = response.item.map_or(0, |item| item.value_len);
                 if body.bytes().len() != if has_value { value_len } else { 0 } {
-                    self.lose(peer, sent.request, now);
+                    self.lose(peer, at, now);
                     return Err(InvalidFrame);
                 }
                 let value = match body {
                     FrameBody::Borrowed(value) => batch.requests.keep(value),
                     FrameBody::Owned(value) => batch.requests.share(value),
                 };
-                KeptAnswer::Done { response, value }
+                let answer = KeptAnswer::Done { response, value };
+                if !reads {
+                    self.acknowledge((peer, kind), at, response.outcome, answer, now);
+                    return Ok(());
+                }
+                answer
             }
             MuxResult::Postponed { value_len } => KeptAnswer::Postponed(value_len as usize),
             MuxResult::RateLimited => KeptAnswer::RateLimited,
             MuxResult::Denied(line) => KeptAnswer::Denied(line.into()),
             MuxResult::Late => {
                 // The node's clock may have jumped. The next tick tries again, if there is time.
-                if progress.sends == 1 && progress.asked.is_empty() {
+                if progress.sends == 1 && progress.asked.is_empty() && cleanup.is_none() {
                     progress.sends = 0;
                     progress.first_sent_ms = None;
                 }
-                self.peers.get_mut(peer).ping();
+                self.peers.get_mut(peer).link(LinkKind::Main).ping();
                 return Ok(());
             }
             MuxResult::Failed(_) if !progress.asked.is_empty() => {
@@ -584,97 +583,110 @@ impl Dispatch {
             }
             MuxResult::Failed(_) if reads && progress.failures + 1 < READ_FAILURES_MAX => {
                 progress.failures += 1;
-                self.lose(peer, sent.request, now);
+                self.lose(peer, at, now);
                 return Ok(());
             }
             MuxResult::Failed(failure) => KeptAnswer::Failed(failure),
         };
         // An earlier attempt may have been executed, whatever has stopped this one.
+        let earlier_sends = batch.progress[number].sends.saturating_sub(cleanup.is_none().into());
         let answer = match answer {
-            KeptAnswer::Failed(_) | KeptAnswer::RateLimited if !reads && progress.sends > 1 => {
+            KeptAnswer::Failed(_) | KeptAnswer::RateLimited if !reads && earlier_sends > 0 => {
                 KeptAnswer::Failed(Failure::Unacknowledged)
             }
             answer => answer,
         };
-        if reads && progress.removal.is_none() || !matches!(answer, KeptAnswer::Done { .. }) {
-            self.finish(slot, number, answer, now);
-        } else if self.peers.get(peer).is_accepted {
-            self.acknowledge(slot, number, peer, answer, now);
-        } else {
-            progress.held_back = Some(Box::new((peer, answer)));
-        }
+        self.finish(slot, number, answer, now);
         Ok(())
     }
 
-    /// Takes the word of a peer that a write or its removal is done.
+    /// Records that a write or its cleanup is done.
+    #[inline]
     fn acknowledge(
         &mut self,
-        slot: usize,
-        number: usize,
-        peer: usize,
+        (peer, kind): (usize, LinkKind),
+        RequestRef { slot, number, .. }: RequestRef,
+        outcome: Outcome,
         answer: KeptAnswer,
         now: Timestamp,
     ) {
+        let has_majority = self.record_write(peer, kind, now);
         let batch = &mut self.batches[slot];
         let progress = &mut batch.progress[number];
         let request = batch.requests.request(number);
         let key = request.key.bytes();
-        let removal = progress.removal.take();
-        if !self.peers.is_whole() {
-            let own = OwedRemoval { write: progress.write, accepted_ms: batch.accepted.unix_ms() };
-            self.one_sided.keys.add(key, removal.unwrap_or(own));
-            self.one_sided
-                .acknowledged_by
-                .extend(self.peers.get(peer).open().map(OpenContact::node));
+        let cleanup = progress.cleanup.take();
+        let has_found_item =
+            outcome == Outcome::Exists || outcome == Outcome::NotStored && may_take_lock(&request);
+        if !has_majority && (cleanup.is_some() || !has_found_item) {
+            // A removal spares what its own write has left. That must not be something made from the old value.
+            let write = if request.op.discards_value() { progress.write } else { !progress.write };
+            let own = Cleanup::removal(write, batch.accepted);
+            self.ledger.add(List::OneSided, key, cleanup.unwrap_or(own));
         }
-        if let Some(removal) = removal {
-            self.removals.finish(key, removal.write);
-            self.counts.keys_removed += 1;
-            if !matches!(batch.caller, BatchCaller::Remover) {
-                progress.asked.clear();
-                return self.advance(slot, number, now);
+        if let Some(cleanup) = cleanup {
+            if self.ledger.pending().flush_of(key, now) == Some(cleanup) {
+                progress.flushed_for = Some(cleanup.write);
             }
+            self.ledger.finish(key, cleanup.write);
+            self.counts.keys_removed += 1;
+            progress.asked.clear();
         } else if request.op.discards_value() {
-            self.removals.supersede(key, batch.accepted);
+            self.ledger.supersede(key, batch.accepted);
         }
-        self.finish(slot, number, answer, now);
+        if cleanup.is_none() || matches!(batch.caller, BatchCaller::Cleaner) {
+            self.finish(slot, number, answer, now);
+            self.apply_side_news(now);
+        } else {
+            self.apply_side_news(now);
+            self.advance(slot, number, now);
+        }
+    }
+
+    /// Notes which nodes a write went without. Returns whether it had a majority. Nothing may be sent until
+    /// [`Self::apply_side_news`] has been called.
+    #[inline]
+    fn record_write(&mut self, peer: usize, kind: LinkKind, now: Timestamp) -> bool {
+        let link = self.peers.get_mut(peer).link(kind);
+        if !std::mem::replace(&mut link.is_view_recorded, true) {
+            self.has_side_news |= self.ledger.record_write(&link.view, self.serial, now);
+        }
+        link.view.has_majority
+    }
+
+    #[inline]
+    fn apply_side_news(&mut self, now: Timestamp) {
+        if self.has_side_news {
+            self.choose_side(now);
+        }
     }
 
     #[inline]
     fn finish(&mut self, slot: usize, number: usize, answer: KeptAnswer, now: Timestamp) {
         let batch = &mut self.batches[slot];
-        match answer {
-            KeptAnswer::Failed(_) | KeptAnswer::Unanswered { .. } => {
-                let request = batch.requests.request(number);
-                if request.op.outdates_item() && !matches!(batch.caller, BatchCaller::Remover) {
-                    let write = batch.progress[number].write;
-                    let removal = OwedRemoval { write, accepted_ms: batch.accepted.unix_ms() };
-                    self.removals.add(request.key.bytes(), removal);
-                }
-            }
-            // The write would have been denied too, and then changes nothing.
-            KeptAnswer::Denied(_) => {
-                if let Some(removal) = batch.progress[number].removal {
-                    self.removals.finish(batch.requests.request(number).key.bytes(), removal.write);
-                }
-            }
-            _ => {}
-        }
+        let is_done = matches!(answer, KeptAnswer::Done { .. });
         batch.requests.set_answer(number, answer);
+        if !is_done || batch.has_given_up {
+            batch.clean_up_after(number, now, &mut self.ledger);
+        }
+        if !self.orphans.is_empty() {
+            let key = batch.requests.request(number).key.bytes();
+            self.orphans.remove(&(key.into(), batch.progress[number].write));
+        }
         batch.unanswered -= 1;
         if batch.unanswered > 0 {
             return;
         }
         match &mut batch.caller {
-            BatchCaller::Waiting(waker) => waker.take().into_iter().for_each(Waker::wake),
+            BatchCaller::Waiting(waker) => waker.wake(),
             BatchCaller::Gone => drop(self.close(slot)),
-            BatchCaller::Remover => {
+            BatchCaller::Cleaner => {
                 let has_taken_time = now > batch.accepted;
                 self.close(slot);
-                self.is_removing = false;
-                // A new round waits for the next tick, or removals that fail at once would spin.
-                if has_taken_time && !self.removed_until.is_empty() {
-                    self.remove_next(now);
+                self.is_cleaning = false;
+                // A new round waits for the next tick, or cleanups that fail at once would spin.
+                if has_taken_time && !self.cleaned_until.is_empty() && !self.has_side_news {
+                    self.clean_next(now);
                 }
             }
         }
@@ -690,149 +702,269 @@ impl Dispatch {
     }
 
     /// Records that a link has ended, or could not be opened. The bulk link ends with the main one.
-    pub(super) fn link_ended(&mut self, peer: usize, kind: LinkKind, now: Timestamp) {
+    pub fn link_ended(&mut self, peer: usize, kind: LinkKind, now: Timestamp) {
         let node = self.peers.get_mut(peer);
         let mut lost = node.link(LinkKind::Bulk).take_all();
         if kind == LinkKind::Main {
             lost.extend(node.link(LinkKind::Main).take_all());
-            let had_failed = matches!(node.contact, NodeContact::Failed);
-            node.contact = NodeContact::Failed;
-            // The peer's number may be given to another one.
-            for progress in self.batches.iter_mut().flat_map(|(_, batch)| &mut batch.progress) {
-                progress.held_back.take_if(|held_back| held_back.0 == peer);
-            }
-            if !had_failed {
+            if !matches!(
+                std::mem::replace(&mut node.contact, NodeContact::Failed),
+                NodeContact::Failed
+            ) {
                 self.choose_side(now);
             }
         }
-        for SentRequest { request, room_bytes, .. } in lost {
+        for SentRequest { job, room_bytes, .. } in lost {
             self.room_bytes += room_bytes;
-            self.lose(peer, request, now);
+            match job {
+                Job::Item(at) => self.lose(peer, at, now),
+                Job::Flush(serial) => self.lose_flush(serial, now),
+            }
+        }
+    }
+
+    /// Forgets all links, because they are about to be opened again. Requests wait for that.
+    pub(super) fn reset_links(&mut self, now: Timestamp) {
+        for peer in self.addresses().map(|(peer, _)| peer).collect::<Vec<_>>() {
+            self.link_ended(peer, LinkKind::Main, now);
+            self.peers.get_mut(peer).contact = NodeContact::Untried;
+            self.peers.get_mut(peer).tried_since = now;
         }
     }
 
     /// Lets time pass. Returns whether the next tick is needed soon.
-    pub(super) fn tick(&mut self, now: Timestamp) -> bool {
-        let running_ms = (now.since(self.ticked_at).as_millis() as u64).min(2 * TICK_MS);
-        self.ticked_at = now;
+    pub fn tick(&mut self, now: Timestamp) -> bool {
+        let elapsed_ms = now.since(std::mem::replace(&mut self.ticked_at, now)).as_millis() as u64;
         let mut has_changed = false;
+        let mut has_unusable = false;
         let mut awaits_pong = false;
         for peer in self.peers.iter_mut() {
-            let was_present = (peer.report().is_some(), peer.is_pending());
-            peer.tick(now, running_ms);
-            has_changed |= was_present != (peer.report().is_some(), peer.is_pending());
-            awaits_pong |= peer.open().is_some_and(OpenContact::awaits_pong);
+            let was_present = (peer.view().is_some(), peer.is_pending());
+            peer.tick(now, elapsed_ms.min(2 * TICK_MS));
+            has_changed |= was_present != (peer.view().is_some(), peer.is_pending());
+            has_unusable |= peer.view().is_some() && !peer.is_usable;
+            awaits_pong |= peer.link(LinkKind::Main).awaits_pong();
         }
-        if has_changed {
+        if has_changed || has_unusable && now >= self.side_chosen_at.after_ms(SIDE_REVIEW_MS) {
             self.choose_side(now);
         }
+        // After a stall of this process, the answers that have arrived in time are still to be read.
+        self.was_tick_late = elapsed_ms > 3 * TICK_MS && !self.was_tick_late;
+        if !self.was_tick_late {
+            self.expire(now);
+            self.advance_flushes(now);
+        }
         self.advance_all(now);
-        self.remove_next(now);
+        self.clean_next(now);
+        self.repeat_flushes(now);
         let has_had_batches =
             std::mem::replace(&mut self.ticked_serial, self.serial) != self.serial;
         awaits_pong || has_had_batches || self.has_work()
     }
 
+    /// The slot, the serial and the number of each request that has no answer.
+    fn unanswered(&self) -> Vec<RequestRef> {
+        let mut all = Vec::new();
+        for (slot, batch) in self.batches.iter().filter(|(_, batch)| batch.unanswered > 0) {
+            let open =
+                (0..batch.progress.len()).filter(|&number| !batch.requests.is_answered(number));
+            all.extend(open.map(|number| RequestRef { slot, serial: batch.serial, number }));
+        }
+        all
+    }
+
     fn advance_all(&mut self, now: Timestamp) {
-        let open = self.batches.iter().filter(|(_, batch)| batch.unanswered > 0);
-        let open: Vec<_> =
-            open.map(|(slot, batch)| (slot, batch.serial, batch.progress.len())).collect();
-        for (slot, serial, len) in open {
-            for number in 0..len {
-                if self.batches.get(slot).is_some_and(|batch| batch.serial == serial) {
-                    self.advance(slot, number, now);
-                }
+        for at in self.unanswered() {
+            if batch_of(&mut self.batches, at).is_some() {
+                self.advance(at.slot, at.number, now);
             }
         }
     }
 
-    /// Begins the next batch of removals, unless one is under way.
-    fn remove_next(&mut self, now: Timestamp) {
-        if self.is_removing || self.removals.is_empty() || self.peers.usable().next().is_none() {
+    /// Ends the requests that are past their deadline.
+    fn expire(&mut self, now: Timestamp) {
+        for at in self.unanswered() {
+            let Some(batch) = batch_of(&mut self.batches, at) else { continue };
+            if now >= batch.deadline {
+                let was_sent = batch.progress[at.number].sends > 0;
+                self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
+            } else if let BatchCaller::Waiting(waker) = &mut batch.caller
+                && now >= batch.accepted.after_ms(CALLER_TIMEOUT_MS_MIN)
+                && !batch.requests.request(at.number).reads()
+            {
+                // Behind pipelined input, a connection only notices a hang-up when it is woken.
+                waker.wake();
+            }
+        }
+    }
+
+    /// Begins the next batch of cleanups, unless one is under way.
+    fn clean_next(&mut self, now: Timestamp) {
+        let pending = self.ledger.pending();
+        if self.is_cleaning || pending.is_empty() || self.peers.usable().next().is_none() {
             return;
         }
         let mut requests = RequestSet::default();
-        let mut owed = Vec::new();
+        let mut cleanups = Vec::new();
         let replaced = keys_being_replaced(&self.batches);
-        let keys = self.removals.keys_after(&self.removed_until);
-        let page = keys.filter(|(key, _)| !replaced.contains(key)).take(REMOVALS_PER_BATCH);
-        for (key, removal) in page {
-            if let Ok(key) = Key::new(key) {
-                requests.push(&removal_of(HashedKey::new(0, key)), None, ReplyRoom::Shared);
-                owed.push(removal);
-            }
+        let due = pending.keys_after(&self.cleaned_until).filter_map(|(key, all)| {
+            let is_next =
+                |one: &&Cleanup| one.is_due(now) && !(one.is_removal() && replaced.contains(key));
+            Some((Key::new(key).ok()?, *all.iter().find(is_next)?))
+        });
+        for (key, cleanup) in due.take(CLEANUPS_PER_BATCH) {
+            requests.push(&removal_of(HashedKey::new(0, key)), None, ReplyRoom::Shared);
+            cleanups.push(cleanup);
         }
-        let last = (owed.len() == REMOVALS_PER_BATCH).then(|| requests.request(owed.len() - 1));
-        self.removed_until = last.map(|request| request.key.bytes().into()).unwrap_or_default();
-        if owed.is_empty() {
+        let last =
+            (cleanups.len() == CLEANUPS_PER_BATCH).then(|| requests.request(cleanups.len() - 1));
+        self.cleaned_until = last.map(|request| request.key.bytes().into()).unwrap_or_default();
+        if cleanups.is_empty() {
             return;
         }
-        self.is_removing = true;
-        let slot = self.open(requests, BatchPace::Usual, BatchCaller::Remover, now);
-        for (progress, &removal) in self.batches[slot].progress.iter_mut().zip(&owed) {
-            progress.removal = Some(removal);
+        self.is_cleaning = true;
+        let slot = self.open(requests, BatchPace::Usual, BatchCaller::Cleaner, now);
+        for (progress, &cleanup) in self.batches[slot].progress.iter_mut().zip(&cleanups) {
+            progress.cleanup = Some(cleanup);
         }
-        (0..owed.len()).for_each(|number| self.advance(slot, number, now));
+        (0..cleanups.len()).for_each(|number| self.advance(slot, number, now));
     }
 
     fn choose_side(&mut self, now: Timestamp) {
-        let before = self.peers.choose_side();
-        self.follow_side(&before);
-        self.advance_all(now);
-    }
-
-    /// Removes the one-sided writes or forgets them, if the side calls for that.
-    fn follow_side(&mut self, before: &ClusterSide) {
-        if self.has_changed_sides(before) {
-            let writes = std::mem::take(&mut self.one_sided).keys;
+        self.has_side_news = false;
+        self.side_chosen_at = now;
+        let side = self.peers.best_side(self.ledger.sides(), self.policy.deadline_ms, now);
+        if let Some(side) = &side
+            && let Some(keys) = self.ledger.use_side(side, self.serial, now)
+        {
             warn!(
-                "moving to another side of the cluster, where the {} keys that were written on the \
-                 old side will be removed",
-                writes.len()
+                "moving to another side of the cluster, where the {keys} keys that were written on the old \
+                 side will be removed"
             );
             self.counts.side_changes += 1;
-            self.removals.absorb(writes, 0);
-        } else if self.peers.is_whole() {
-            self.one_sided = OneSidedWrites::default();
         }
-    }
-
-    /// Whether nodes have come into use that may lack acknowledged writes. A node that returns to its
-    /// cluster catches up, and those that have acknowledged the writes then let it serve.
-    fn has_changed_sides(&self, before: &ClusterSide) -> bool {
-        let side = self.peers.side();
-        let writers = &self.one_sided.acknowledged_by;
-        if writers.is_empty() || side.nodes().iter().all(|&node| before.contains(node)) {
-            return false;
-        }
-        !writers.iter().any(|&writer| side.contains(writer))
-            || self.peers.reports().into_iter().any(|report| {
-                writers.contains(&report.node)
-                    && report.serving.contains(&report.node)
-                    && !side.contains(report.node)
-                    && !side.accepts_writes_of(report)
-            })
-    }
-
-    /// Ends all batches, and returns what another process needs to go on.
-    pub(super) fn hand_over(&mut self, now: Timestamp) -> OwedWrites {
-        self.batches.iter_mut().for_each(|(_, batch)| batch.deadline = now);
-        self.removed_until = Box::default();
+        self.peers.use_side(side, self.ledger.sides(), now);
         self.advance_all(now);
-        let OneSidedWrites { keys, acknowledged_by } = &self.one_sided;
-        OwedWrites {
-            removals: self.removals.clone(),
-            one_sided: keys.clone(),
-            acknowledged_by: acknowledged_by.iter().map(|node| node.0).collect(),
+    }
+
+    /// Ends all requests, and returns a batch of records with which another process can go on.
+    pub fn hand_over(&mut self, now: Timestamp) -> Vec<u8> {
+        self.cleaned_until = Box::default();
+        for at in self.unanswered() {
+            let Some(batch) = batch_of(&mut self.batches, at) else { continue };
+            let was_sent = batch.progress[at.number].sends > 0;
+            self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
+        }
+        self.fail_flushes(now);
+        self.ledger.snapshot(now, 0)
+    }
+
+    /// Applies a predecessor's batch of records. `shared_ms` is the time of the clock that both have, if there
+    /// is one. Right after a [hand-over](Self::hand_over), it is zero.
+    pub fn restore(&mut self, batch: &[u8], now: Timestamp, shared_ms: Option<u64>) {
+        self.ledger.restore(batch, now, shared_ms);
+    }
+
+    /// Call it after the last [`Self::restore`].
+    pub fn end_restore(&mut self, now: Timestamp) {
+        self.choose_side(now);
+    }
+
+    /// Sets whether [`Self::take_update`] returns the changes from now on, beginning with a snapshot.
+    pub fn set_journaling(&mut self, is_on: bool) {
+        self.ledger.set_journaling(is_on);
+    }
+
+    /// What has changed since the last call, if anything. `clocks` reads the client's clock, and one that a
+    /// successor has too.
+    #[inline]
+    pub fn take_update(
+        &mut self,
+        clocks: impl FnOnce() -> (Timestamp, u64),
+    ) -> Option<JournalUpdate> {
+        if !self.ledger.has_update() {
+            return None;
+        }
+        let (now, shared_ms) = clocks();
+        self.ledger.take_update(now, shared_ms)
+    }
+}
+
+impl OpenBatch {
+    /// Whether the answer to a request has made its caller the holder of a lock, or of the right to recache.
+    fn has_taken_lock(&self, number: usize) -> bool {
+        may_take_lock(&self.requests.request(number))
+            && matches!(
+                self.requests.outcome(number),
+                Some(Outcome::Stored | Outcome::Found { won: true, .. })
+            )
+    }
+
+    /// Has the lock removed that a request may have taken, once no attempt can be executed any more.
+    fn undo(&self, number: usize, now: Timestamp, ledger: &mut Ledger) {
+        let RequestProgress { write, first_sent_ms, sends, .. } = self.progress[number];
+        let Some(first_sent_ms) = first_sent_ms else { return };
+        let is_over = sends == 1 && self.requests.outcome(number).is_some();
+        let at_ms = if is_over { now } else { self.deadline }.unix_ms();
+        let undo = Cleanup { write, at_ms, kind: CleanupKind::Undo { first_sent_ms } };
+        ledger.add(List::Pending, self.requests.request(number).key.bytes(), undo);
+    }
+
+    /// Records what is left to do after a request that has failed, or whose caller has given up.
+    #[cold]
+    fn clean_up_after(&mut self, number: usize, now: Timestamp, ledger: &mut Ledger) {
+        let request = self.requests.request(number);
+        let progress = &self.progress[number];
+        let may_have_run = match self.requests.kept_answer(number) {
+            // The write would have been denied too, and then changes nothing.
+            Some(KeptAnswer::Denied(_)) => {
+                return progress
+                    .cleanup
+                    .into_iter()
+                    .for_each(|denied| ledger.finish(request.key.bytes(), denied.write));
+            }
+            _ if matches!(self.caller, BatchCaller::Cleaner) => return,
+            Some(KeptAnswer::Failed(failure)) => !failure.has_changed_nothing(),
+            Some(&KeptAnswer::Unanswered { was_sent }) => was_sent,
+            _ if self.has_taken_lock(number) => {
+                self.undo(number, now, ledger);
+                return self
+                    .requests
+                    .set_answer(number, KeptAnswer::Failed(Failure::Unacknowledged));
+            }
+            _ => return,
+        };
+        if request.op.outdates_item() {
+            let removal = Cleanup::removal(progress.write, self.accepted);
+            ledger.add(List::Pending, request.key.bytes(), removal);
+        } else if may_have_run && may_take_lock(&request) {
+            self.undo(number, now, ledger);
+        }
+    }
+}
+
+impl KeptWaker {
+    #[inline]
+    fn set(&mut self, waker: &Waker) {
+        if !self.0.as_ref().is_some_and(|known| known.will_wake(waker)) {
+            self.0 = Some(waker.clone());
         }
     }
 
-    /// Takes over from a process whose clock was behind this one by `shift_ms`.
-    pub(super) fn inherit(&mut self, owed: OwedWrites, shift_ms: i64) {
-        self.removals.absorb(owed.removals, shift_ms);
-        self.one_sided.keys.absorb(owed.one_sided, shift_ms);
-        self.one_sided.acknowledged_by.extend(owed.acknowledged_by.into_iter().map(NodeId));
-        self.follow_side(&ClusterSide::default());
+    #[inline]
+    fn wake(&mut self) {
+        if let Some(waker) = self.0.take() {
+            waker.wake();
+        }
+    }
+}
+
+/// Whether a request may leave something behind that keeps others waiting until its caller acts.
+fn may_take_lock(request: &Request<'_>) -> bool {
+    match request.op {
+        Op::Store(write) => write.mode == StoreMode::Add,
+        Op::Get(get) => get.recache.is_some() && !request.reads(),
+        _ => false,
     }
 }
 

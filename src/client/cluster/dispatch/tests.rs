@@ -1,16 +1,16 @@
 //! The dispatch among nodes whose every reply a test dictates.
 
 use super::*;
-use crate::Client;
 use crate::cluster::RequestAnswer;
-use crate::node::ServerNode;
 use crate::ring::{ClusterRing, sample_answer};
+use bytes::BytesMut;
 use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::{Outcome, Response};
+use ringcached_protocol::item::Response;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
-use ringcached_protocol::mux::MuxFrame;
+use ringcached_protocol::mux::{
+    FlushTiming, MuxAttempt, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxWrite,
+};
 use ringcached_ring::{Layout, Node, NodeId, Ring};
-use std::sync::Arc;
 
 const DEADLINE_MS: u64 = 400;
 
@@ -19,6 +19,7 @@ const SKEW_MS: u64 = 7_000;
 
 const SET: &str = "set k 0 0 1\r\nv\r\n";
 const INCR: &str = "incr k 1\r\n";
+const ADD: &str = "add k 0 0 1\r\nv\r\n";
 const GET: &str = "get k\r\n";
 
 /// A dispatch whose peer number `n` is the node with the ID `n`.
@@ -26,6 +27,8 @@ struct Rig {
     dispatch: Dispatch,
     now: Timestamp,
     nodes: usize,
+    /// When each node has begun to serve.
+    terms: [u64; 16],
     /// The nodes that read and answer nothing.
     frozen: Vec<usize>,
     /// The requests that have reached a node, and that the test has yet to look at.
@@ -39,11 +42,16 @@ struct Arrival {
     number: u32,
     deadline_ms: u64,
     write: Option<MuxWrite>,
+    flush: Option<FlushTiming>,
 }
 
 impl Arrival {
     fn is_removal(&self) -> bool {
         matches!(self.write, Some(MuxWrite { attempt: MuxAttempt::Removal { .. }, .. }))
+    }
+
+    fn is_undo(&self) -> bool {
+        matches!(self.write, Some(MuxWrite { attempt: MuxAttempt::Undo { .. }, .. }))
     }
 }
 
@@ -59,7 +67,8 @@ impl Rig {
         let zone = zone.map(ZoneId::from_name);
         let policy = DispatchPolicy { deadline_ms: DEADLINE_MS, fails_fast: true, zone };
         let dispatch = Dispatch::new(policy, 0, now);
-        let mut rig = Self { dispatch, now, nodes, frozen: Vec::new(), arrived: Vec::new() };
+        let mut rig =
+            Self { dispatch, now, nodes, terms: [1; 16], frozen: Vec::new(), arrived: Vec::new() };
         rig.set_addresses(&[]);
         (0..nodes).for_each(|node| rig.connect(node, &[0, 1, 2, 3, 4]));
         rig
@@ -73,31 +82,62 @@ impl Rig {
             [format!("{node}:client node-{node}:1"), format!("{node}:capability executes")]
         });
         let stats = sample_answer(&ClusterView::settled(&ring), lines.collect());
-        let options = Arc::new(Client::builder().options);
-        let change = |peers: &mut NodePeers| {
-            peers.set_ring(ClusterRing::read(&stats).unwrap());
-            peers.set_seeds(seeds.iter().map(ToString::to_string).collect());
-            peers.want_addresses(|address| ServerNode::new(address.to_owned(), None, &options));
-        };
-        self.dispatch.change_peers(change, self.now);
+        self.dispatch.set_ring(ClusterRing::read(&stats).unwrap(), self.now);
+        self.dispatch.set_seeds(seeds.iter().map(ToString::to_string).collect(), self.now);
     }
 
     fn say(&mut self, node: usize, link: LinkKind, reply: MuxReply<'_>, body: &[u8]) {
-        self.dispatch.hear(node, self.now);
-        self.dispatch.receive(node, link, reply, FrameBody::Borrowed(body), self.now).unwrap();
+        let mut frame = Vec::new();
+        reply.write_head(body.len(), &mut frame);
+        frame.extend_from_slice(body);
+        self.dispatch.handle_input(node, link, &mut BytesMut::from(&frame[..]), self.now).unwrap();
     }
 
     fn connect(&mut self, node: usize, serving: &[u64]) {
-        let limits = NodeLimits { payload_bytes_max: 1 << 20, cas_enabled: true };
-        self.say(node, LinkKind::Main, MuxReply::Hello { node: node as u64, limits }, b"");
+        self.greet(node, LinkKind::Main);
         self.tell_view(node, serving);
+    }
+
+    fn greet(&mut self, node: usize, link: LinkKind) {
+        let limits = NodeLimits { payload_bytes_max: 1 << 20, cas_enabled: true };
+        self.say(node, link, MuxReply::Hello { node: node as u64, limits }, b"");
+    }
+
+    /// Splits the nodes, and has each say so.
+    fn split(&mut self, sides: [&[u64]; 2]) {
+        for side in sides {
+            side.iter().for_each(|&node| self.tell_view(node as usize, side));
+        }
+    }
+
+    /// Has a request executed with this outcome, and returns the node.
+    fn execute(&mut self, command: &str, outcome: Outcome) -> usize {
+        let slot = self.submit(command);
+        let sent = self.arrival();
+        self.answer(sent, outcome);
+        assert_eq!(self.result(slot), format!("{outcome:?}"));
+        sent.node
     }
 
     fn tell_view(&mut self, node: usize, serving: &[u64]) {
         let clock_ms = self.now.unix_ms() + SKEW_MS;
-        let ids: Vec<_> = serving.iter().flat_map(|id| id.to_le_bytes()).collect();
-        let view = MuxReply::View { fingerprint: 0, clock_ms, is_strict: false };
-        self.say(node, LinkKind::Main, view, &ids);
+        let is_own = serving.iter().all(|&id| id < self.nodes as u64);
+        let all = if is_own { (0..self.nodes as u64).collect() } else { serving.to_vec() };
+        let mut body = Vec::new();
+        for &id in &all {
+            let serves_since = self.terms[id as usize];
+            MuxMember { node: id, serves: serving.contains(&id), serves_since, address: "" }
+                .write(&mut body);
+        }
+        let view = MuxReply::View {
+            fingerprint: 0,
+            clock_ms,
+            is_strict: false,
+            has_majority: 2 * serving.len() > all.len(),
+            is_outdated: false,
+            detection_ms: 3000,
+        };
+        self.say(node, LinkKind::Main, view, &body);
         self.carry();
     }
 
@@ -124,15 +164,28 @@ impl Rig {
     fn read(&mut self, node: usize, link: LinkKind, mut input: &[u8]) {
         while let Some(frame) = MuxFrame::parse(input).unwrap() {
             input = &input[frame.head_len + frame.body_len..];
-            if let MuxRequest::Item(MuxItem { number, deadline_ms, write, .. }) = frame.head {
-                self.arrived.push(Arrival { node, link, number, deadline_ms, write });
-            } else {
-                self.say(
+            let arrival = |number, deadline_ms| Arrival {
+                node,
+                link,
+                number,
+                deadline_ms,
+                write: None,
+                flush: None,
+            };
+            match frame.head {
+                MuxRequest::Item(MuxItem { number, deadline_ms, write, .. }) => {
+                    self.arrived.push(Arrival { write, ..arrival(number, deadline_ms) });
+                }
+                MuxRequest::Flush(MuxFlush { number, deadline_ms, timing, .. }) => {
+                    self.arrived
+                        .push(Arrival { flush: Some(timing), ..arrival(number, deadline_ms) });
+                }
+                _ => self.say(
                     node,
                     link,
                     MuxReply::Pong { clock_ms: self.now.unix_ms() + SKEW_MS },
                     b"",
-                );
+                ),
             }
         }
     }
@@ -216,7 +269,22 @@ fn only_reads_prefer_the_clients_zone() {
 fn a_large_value_has_its_own_link() {
     let mut rig = Rig::new();
     rig.submit(&format!("set k 0 0 5000\r\n{}\r\n", "v".repeat(5000)));
+    rig.greet(rig.owners()[0], LinkKind::Bulk);
+    rig.carry();
     assert_eq!(rig.arrival().link, LinkKind::Bulk);
+}
+
+#[test]
+fn an_idle_link_for_large_values_is_pinged_and_closed_if_that_gets_no_answer() {
+    let mut rig = Rig::new();
+    rig.greet(0, LinkKind::Bulk);
+    rig.pass(5000);
+    assert!(!rig.dispatch.is_over(0, LinkKind::Bulk, rig.now));
+    rig.frozen.push(0);
+    rig.pass(1600);
+    let is_over =
+        [LinkKind::Main, LinkKind::Bulk].map(|link| rig.dispatch.is_over(0, link, rig.now));
+    assert_eq!(is_over, [false, true]);
 }
 
 #[test]
@@ -289,7 +357,7 @@ fn no_removal_follows_a_set_that_succeeds() {
     rig.pass(100);
     let set = rig.arrival();
     rig.answer(set, Outcome::Stored);
-    assert!(rig.dispatch.removals().is_empty());
+    assert!(rig.dispatch.pending().is_empty());
 }
 
 #[test]
@@ -332,7 +400,7 @@ fn a_set_that_was_denied_or_rate_limited_removes_nothing() {
         rig.submit(SET);
         let set = rig.arrival();
         rig.reply(set, result);
-        assert!(rig.dispatch.removals().is_empty(), "{result:?}");
+        assert!(rig.dispatch.pending().is_empty(), "{result:?}");
     }
 }
 
@@ -344,26 +412,149 @@ fn the_acknowledgement_of_a_node_that_has_left_the_side_does_not_count() {
     rig.tell_view(set.node, &[set.node as u64]);
     rig.answer(set, Outcome::Stored);
     assert_eq!(rig.result(slot), "waiting");
-    rig.pass(DEADLINE_MS);
-    assert_eq!(rig.result(slot), "Unanswered { was_sent: true }");
+    assert_ne!(rig.arrival().node, set.node);
 }
 
 #[test]
-fn what_was_written_on_one_side_of_a_partition_is_removed_on_the_other() {
+fn a_minority_that_lacks_the_majoritys_writes_is_not_read() {
     let mut rig = Rig::new();
-    (0..3).for_each(|node| rig.tell_view(node, &[0, 1, 2]));
-    (3..5).for_each(|node| rig.tell_view(node, &[3, 4]));
-    rig.submit(SET);
-    let set = rig.arrival();
-    assert!(set.node < 3, "the majority is used");
-    rig.answer(set, Outcome::Stored);
-
+    rig.split([&[0, 1, 2], &[3, 4]]);
+    assert!(rig.execute(SET, Outcome::Stored) < 3, "the majority is used");
     (0..3).for_each(|node| rig.disconnect(node));
+    rig.pass(60_000);
     let slot = rig.submit(GET);
-    assert_eq!(rig.result(slot), "NotFound");
+    assert_eq!(rig.result(slot), "Unanswered { was_sent: false }");
+}
+
+#[test]
+fn what_was_written_on_a_minority_is_removed_on_the_majority_even_for_a_read_in_flight() {
+    let mut rig = Rig::new();
+    (0..3).for_each(|node| rig.disconnect(node));
+    (3..5).for_each(|node| rig.tell_view(node, &[3, 4]));
+    rig.execute(SET, Outcome::Stored);
+    let slot = rig.submit(GET);
+    let get = rig.arrival();
+
+    rig.connect(0, &[0, 1, 2]);
+    rig.disconnect(get.node);
+    assert_eq!((rig.result(slot), rig.arrived.len()), ("NotFound".to_owned(), 0));
     rig.pass(TICK_MS);
     let removal = rig.arrival();
-    assert!(removal.is_removal() && removal.node >= 3, "{removal:?}");
+    assert!(removal.is_removal() && removal.node == 0, "{removal:?}");
+}
+
+#[test]
+fn a_failed_add_is_undone_and_its_key_is_blocked_until_then() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(ADD);
+    let add = rig.arrival();
+    rig.reply(add, MuxResult::Failed(Failure::Unacknowledged));
+    assert_eq!(rig.result(slot), "Failed(Unacknowledged)");
+    rig.pass(DEADLINE_MS - TICK_MS);
+    let [get, set] = [GET, SET].map(|command| rig.submit(command));
+    assert_eq!([get, set].map(|slot| rig.result(slot)), ["NotFound", "waiting"]);
+    assert!(rig.arrived.is_empty(), "a node may still execute the add");
+
+    rig.pass(TICK_MS);
+    assert!(rig.arrived.iter().all(Arrival::is_undo));
+    let undo = rig.arrived.drain(..).next().unwrap();
+    assert_eq!(undo.write.map(|write| write.id), add.write.map(|write| write.id));
+    rig.answer(undo, Outcome::Deleted);
+    assert!(!rig.arrival().is_undo());
+}
+
+#[test]
+fn only_a_request_that_may_have_taken_a_lock_is_undone() {
+    let cases = [
+        ("mg k N30\r\n", Failure::TimedOut, 1),
+        ("mg k R30\r\n", Failure::TimedOut, 1),
+        ("replace k 0 0 1\r\nv\r\n", Failure::TimedOut, 0),
+        (ADD, Failure::TooFewNodes, 0),
+    ];
+    for (command, failure, undos) in cases {
+        let mut rig = Rig::new();
+        rig.submit(command);
+        let sent = rig.arrival();
+        rig.reply(sent, MuxResult::Failed(failure));
+        assert_eq!(rig.dispatch.pending().len(), undos, "{command}");
+    }
+}
+
+#[test]
+fn a_lock_is_undone_if_its_client_has_timed_out_but_not_if_it_wants_no_reply() {
+    for (waited_ms, result) in [(0, "Stored"), (100, "Failed(Unacknowledged)")] {
+        let mut rig = Rig::new();
+        let slot = rig.submit(ADD);
+        let add = rig.arrival();
+        rig.pass(waited_ms);
+        rig.dispatch.hang_up(slot, rig.now);
+        rig.answer(add, Outcome::Stored);
+        assert_eq!(rig.result(slot), result);
+        rig.pass(TICK_MS);
+        assert_eq!(rig.arrived.iter().any(Arrival::is_undo), waited_ms > 0);
+    }
+}
+
+#[test]
+fn while_the_client_of_a_set_has_hung_up_its_key_misses_and_later_writes_wait() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(SET);
+    let set = rig.arrival();
+    rig.pass(100);
+    rig.dispatch.hang_up(slot, rig.now);
+    let [get, incr] = [GET, INCR].map(|command| rig.submit(command));
+    assert_eq!([get, incr].map(|slot| rig.result(slot)), ["NotFound", "waiting"]);
+    assert!(rig.arrived.is_empty());
+    rig.answer(set, Outcome::Stored);
+    rig.pass(TICK_MS);
+    assert!(rig.arrival().write.is_some());
+    assert_eq!(rig.result(slot), "Stored");
+}
+
+#[test]
+fn a_reply_that_has_arrived_during_a_stall_still_counts() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(SET);
+    let set = rig.arrival();
+    rig.now = rig.now.after_ms(2 * DEADLINE_MS);
+    rig.dispatch.tick(rig.now);
+    rig.answer(set, Outcome::Stored);
+    assert_eq!(rig.result(slot), "Stored");
+}
+
+#[test]
+fn a_failed_flush_is_repeated_through_another_node_with_the_time_of_its_acceptance() {
+    let mut rig = Rig::new();
+    let accepted_ms = rig.now.unix_ms() + SKEW_MS;
+    let serial = rig.dispatch.submit_flush(b"", rig.now, rig.now);
+    rig.carry();
+    let first = rig.arrival();
+    assert_eq!(first.flush, Some(FlushTiming::After(0)));
+    rig.pass(DEADLINE_MS + 200);
+    assert_eq!(rig.dispatch.poll_flush(serial, Waker::noop()), Poll::Ready(FlushOutcome::Pending));
+
+    let second = rig.arrival();
+    let Some(FlushTiming::Late(named_ms)) = second.flush else { panic!("{second:?}") };
+    assert!((accepted_ms..=accepted_ms + 2).contains(&named_ms) && second.node != first.node);
+    rig.answer(second, Outcome::Deleted);
+    assert!(!rig.dispatch.has_work());
+}
+
+#[test]
+fn writes_go_on_while_a_flush_is_pending_but_do_not_build_on_what_it_covers() {
+    let mut rig = Rig::new();
+    rig.dispatch.submit_flush(b"k", rig.now, rig.now);
+    rig.pass(DEADLINE_MS);
+    rig.arrived.clear();
+    rig.execute(SET, Outcome::Stored);
+    let slot = rig.submit(GET);
+    assert_eq!(rig.result(slot), "NotFound");
+
+    rig.submit(INCR);
+    let removal = rig.arrival();
+    assert!(removal.is_removal());
+    rig.answer(removal, Outcome::Exists);
+    assert!(!rig.arrival().is_removal());
 }
 
 #[test]
@@ -374,9 +565,10 @@ fn a_node_that_returns_to_its_cluster_causes_no_removals() {
     rig.submit(SET);
     let set = rig.arrival();
     rig.answer(set, Outcome::Stored);
+    rig.terms[4] = 2;
     rig.connect(4, &[0, 1, 2, 3, 4]);
     (0..4).for_each(|node| rig.tell_view(node, &[0, 1, 2, 3, 4]));
-    assert!(rig.dispatch.peers().is_whole() && rig.dispatch.removals().is_empty());
+    assert_eq!((rig.dispatch.peers().usable().count(), rig.dispatch.pending().len()), (5, 0));
 }
 
 #[test]
@@ -393,7 +585,7 @@ fn a_successor_removes_the_keys_of_the_writes_that_were_cut_short() {
     let mut old = Rig::new();
     old.submit(SET);
     let mut new = Rig::new();
-    new.dispatch.inherit(old.dispatch.hand_over(old.now), 0);
+    new.dispatch.restore(&old.dispatch.hand_over(old.now), new.now, Some(0));
     new.pass(TICK_MS);
     assert!(new.arrival().is_removal());
 }
@@ -401,7 +593,8 @@ fn a_successor_removes_the_keys_of_the_writes_that_were_cut_short() {
 #[test]
 fn a_reply_to_no_request_is_invalid() {
     let Rig { mut dispatch, now, .. } = Rig::new();
-    let reply = MuxReply::Item { number: 9, result: MuxResult::Late };
-    let received = dispatch.receive(0, LinkKind::Main, reply, FrameBody::Borrowed(b""), now);
+    let mut frame = Vec::new();
+    MuxReply::Item { number: 9, result: MuxResult::Late }.write_head(0, &mut frame);
+    let received = dispatch.handle_input(0, LinkKind::Main, &mut BytesMut::from(&frame[..]), now);
     assert_eq!(received, Err(InvalidFrame));
 }

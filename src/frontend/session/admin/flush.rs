@@ -9,15 +9,18 @@ use crate::session::client::{ClientContext, answer};
 use ringcached_access::KeyPrefixes;
 use ringcached_access::decoded_prefix;
 use ringcached_connections::Output;
-use ringcached_protocol::item::{Expiry, Timestamp};
+use ringcached_protocol::item::{Expiry, Outcome, Response, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_protocol::memcache::binary::{self, BinaryRequest, Status};
 use ringcached_protocol::memcache::text::{Refusal, reply};
-use ringcached_replication::FlushOrder;
+use ringcached_protocol::mux::{FlushTiming, MuxFlush, MuxFormat, MuxResult};
+use ringcached_replication::{FlushOrder, REMOVAL_MARGIN_MS};
 use tracing::warn;
 
 pub(super) const TOO_MANY_PREFIXES: &[u8] =
     b"SERVER_ERROR too many prefixes were flushed lately; try again in a few minutes\r\n";
+
+const NOT_ALLOWED: &[u8] = b"CLIENT_ERROR flush_all not allowed\r\n";
 
 /// Flushes a prefix among the client's `keys`.
 pub(super) fn prefix(
@@ -30,13 +33,50 @@ pub(super) fn prefix(
         answer(false, Refusal::BadLine.reply(), out);
         return Sequel::Continue;
     };
-    // The prefixes that rights name are few, and nobody may keep their owners from flushing them.
-    if !keys.name(&prefix) && !batch.client().worker().store().flushes().has_room_to_flush(&prefix)
-    {
+    if !has_room_to_flush(batch.client(), keys, &prefix) {
         answer(false, TOO_MANY_PREFIXES, out);
         return Sequel::Continue;
     }
     text(batch, &KeyPrefixes::of([&*prefix]), Some(0), false, out)
+}
+
+/// The prefixes that rights name are few, and nobody may keep their owners from flushing them.
+fn has_room_to_flush(client: ClientContext<'_>, keys: &KeyPrefixes, prefix: &[u8]) -> bool {
+    keys.name(prefix) || client.worker().store().flushes().has_room_to_flush(prefix)
+}
+
+/// Serves the flush of a multiplexed client with these `keys`, in a batch that has nothing else to wait for.
+pub(in crate::session) fn multiplexed(
+    batch: &mut RequestBatch<'_>,
+    keys: &KeyPrefixes,
+    MuxFlush { prefix, timing, .. }: MuxFlush<'_>,
+    format: MuxFormat,
+    out: &mut Output,
+) {
+    let client = batch.client();
+    let refusal = if !client.front().settings.flush_enabled {
+        Some(NOT_ALLOWED)
+    } else if !prefix.is_empty() && !has_room_to_flush(client, keys, prefix) {
+        Some(TOO_MANY_PREFIXES)
+    } else {
+        None
+    };
+    if let Some(line) = refusal {
+        return format.write(MuxResult::Denied(&String::from_utf8_lossy(line)), out.bytes());
+    }
+    let own_prefix = KeyPrefixes::of([prefix]);
+    let keys = if prefix.is_empty() { keys } else { &own_prefix };
+    let apply = || match timing {
+        FlushTiming::After(delay_ms) => {
+            client.counters().cmd_flush.add(1);
+            flush(client, keys, client.now().after_ms(delay_ms.min(u64::from(u32::MAX) * 1000)))
+        }
+        FlushTiming::Late(accepted_ms) => Some(flush_late(client, keys, accepted_ms)),
+    };
+    let done = MuxResult::Done(Response { outcome: Outcome::Deleted, ..Response::NOT_FOUND });
+    flush_everywhere(batch, &ReplyFormat::Mux(format), out, apply, |out| {
+        format.write(done, out.bytes());
+    });
 }
 
 /// `delay` is none if the client has sent an invalid one.
@@ -53,7 +93,7 @@ pub(super) fn text(
     let client = batch.client();
     client.counters().cmd_flush.add(1);
     if !client.front().settings.flush_enabled {
-        answer(noreply, b"CLIENT_ERROR flush_all not allowed\r\n", out);
+        answer(noreply, NOT_ALLOWED, out);
         return Sequel::Continue;
     }
     let Some(delay) = delay else {
@@ -61,7 +101,8 @@ pub(super) fn text(
         return Sequel::Continue;
     };
     let format = ReplyFormat::Line { noreply };
-    flush_everywhere(batch, keys, delay, &format, out, |out| answer(noreply, reply::OK, out))
+    let apply = || flush(client, keys, end_of_delay(delay, client.now()));
+    flush_everywhere(batch, &format, out, apply, |out| answer(noreply, reply::OK, out))
 }
 
 pub(super) fn binary(
@@ -79,18 +120,18 @@ pub(super) fn binary(
         return Sequel::Continue;
     }
     client.counters().cmd_flush.add(1);
-    flush_everywhere(batch, keys, request.extra_32(0) as i32, &request.reply_format(), out, |out| {
+    let apply = || flush(client, keys, end_of_delay(request.extra_32(0) as i32, client.now()));
+    flush_everywhere(batch, &request.reply_format(), out, apply, |out| {
         binary::reply::status_unless_quiet(out.bytes(), request, Status::Done);
     })
 }
 
-/// Flushes this node, and makes the reply that `confirm` writes wait for the others.
+/// Flushes this node by `apply`, and makes the reply that `confirm` writes wait for the others.
 fn flush_everywhere(
     batch: &mut RequestBatch<'_>,
-    keys: &KeyPrefixes,
-    delay: i32,
     format: &ReplyFormat<'_>,
     out: &mut Output,
+    apply: impl FnOnce() -> Option<FlushOrder>,
     confirm: impl FnOnce(&mut Output),
 ) -> Sequel {
     let client = batch.client();
@@ -101,7 +142,7 @@ fn flush_everywhere(
     }
     let from = out.bytes().len();
     confirm(out);
-    let Some(order) = flush(client, keys, delay) else { return Sequel::Continue };
+    let Some(order) = apply() else { return Sequel::Continue };
     if !client.worker().is_clustered() {
         return Sequel::Continue;
     }
@@ -109,28 +150,51 @@ fn flush_everywhere(
     Sequel::EndBatch
 }
 
-/// Makes items unreadable, now or after a delay. The delay ends at the start of its last second, so
-/// a delay of one second takes effect at once. Returns what the other nodes have to do now, if anything.
-fn flush(client: ClientContext<'_>, keys: &KeyPrefixes, delay: i32) -> Option<FlushOrder> {
-    let now = client.now();
-    let expiry = Expiry::from_client(delay.into(), now);
-    let at = match expiry {
+/// The delay ends at the start of its last second, so a delay of one second takes effect at once.
+fn end_of_delay(delay: i32, now: Timestamp) -> Timestamp {
+    match Expiry::from_client(delay.into(), now) {
         Expiry::At(second) => Timestamp::from_unix_ms(u64::from(second.saturating_sub(1)) * 1000),
         Expiry::Never => now,
+    }
+}
+
+/// Makes items unreadable at this time. Returns what the other nodes have to do now, if anything.
+fn flush(client: ClientContext<'_>, keys: &KeyPrefixes, at: Timestamp) -> Option<FlushOrder> {
+    let now = client.now();
+    let fate = if at > now {
+        format!("expire in {} s", at.unix_s() + 1 - now.unix_s())
+    } else {
+        "are gone".to_owned()
     };
-    let fate = match expiry.left_s(now) {
-        Some(left_s) if at > now => format!("expire in {left_s} s"),
-        _ => "are gone".to_owned(),
-    };
+    report(client, keys, at.max(now), &fate);
+    client.front().flushes.for_client(keys, at, now)
+}
+
+/// Repeats a flush that a proxy has accepted at this time of the clock of versions.
+fn flush_late(client: ClientContext<'_>, keys: &KeyPrefixes, accepted_ms: u64) -> FlushOrder {
+    let now = client.now();
+    let time = client.worker().store().versions().version_time(now);
+    let created_before =
+        Timestamp::from_unix_ms(accepted_ms.saturating_add(REMOVAL_MARGIN_MS)).min(time);
+    let flushes = &client.front().flushes;
+    if flushes.is_new(keys, created_before) {
+        client.counters().cmd_flush.add(1);
+        let ago_ms = time.since(created_before).as_millis();
+        report(client, keys, now, &format!("that are older than {ago_ms} ms are gone"));
+    }
+    flushes.late(keys, created_before, now)
+}
+
+/// Tells operators of a flush.
+fn report(client: ClientContext<'_>, keys: &KeyPrefixes, at: Timestamp, fate: &str) {
     if keys.are_all() {
         client.counters().flushes.add(1);
         if let Some(requester) = client.requester("flush_all") {
             warn!("flush_all by {requester}: all items {fate}");
         }
-        client.front().flushes.set_last_by_client(at.max(now), client.address());
+        client.front().flushes.set_last_by_client(at, client.address());
     } else {
         // An application that empties its own keys is no reason for an alert.
         client.log_change("flush", format_args!("{keys} {fate}"));
     }
-    client.front().flushes.for_client(keys, at, now)
 }

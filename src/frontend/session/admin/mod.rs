@@ -2,7 +2,7 @@
 //! here, and the others have files of their own.
 
 mod cluster;
-mod flush;
+pub(super) mod flush;
 pub(crate) mod item_dump;
 mod lru_crawler;
 mod remote;
@@ -137,7 +137,7 @@ fn multiplex(batch: &RequestBatch<'_>, version: u64, out: &mut Output) -> Sequel
 }
 
 /// The keys that a client has access to.
-fn keys_of(gate: Option<&Gate>) -> &KeyPrefixes {
+pub(super) fn keys_of(gate: Option<&Gate>) -> &KeyPrefixes {
     gate.and_then(Gate::rights).map_or(&KeyPrefixes::ALL, |rights| &rights.keys)
 }
 

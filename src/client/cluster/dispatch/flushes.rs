@@ -1,0 +1,228 @@
+//! Sees a flush through. Only its first attempt removes all that the nodes have at that moment. Every other one
+//! names the time at which the flush was accepted, so it spares what applications have created since.
+
+use super::{Dispatch, KeptWaker};
+use crate::cluster::ledger::List;
+use crate::cluster::peer::{ClockOffset, Job, LinkKind};
+use crate::cluster::pending::PendingFlush;
+use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::memcache::text::reply;
+use ringcached_protocol::mux::{FlushTiming, MuxFlush, MuxResult};
+use std::task::{Poll, Waker};
+use tracing::warn;
+
+/// The pause between two attempts. It also lets the margin pass within which a node cannot tell whether an
+/// item is older than the flush.
+const REPEAT_PAUSE_MS: u64 = 100;
+
+/// No client waits for a repeated flush, so it may take this much longer than the deadline. It needs two round
+/// trips to every node.
+const REPEAT_EXTRA_MS: u64 = 1000;
+
+/// What has become of a flush.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FlushOutcome {
+    /// All live nodes have it.
+    Done,
+    /// A node has refused it with this line. Nothing was flushed.
+    Refused(String),
+    /// It has failed, and is carried out as soon as possible. Its keys miss until then.
+    Pending,
+}
+
+/// A flush that is being sent.
+#[derive(Debug)]
+pub(super) struct OpenFlush {
+    flush: PendingFlush,
+    deadline: Timestamp,
+    /// The peer that has it, or is about to be sent it.
+    asked: Option<usize>,
+    /// When the next attempt may begin.
+    retry_at: Timestamp,
+    /// Whether a node may have executed it, or it is late for another reason.
+    is_repeated: bool,
+    caller: FlushCaller,
+}
+
+#[derive(Debug)]
+enum FlushCaller {
+    Waiting(KeptWaker),
+    Answered(FlushOutcome),
+    /// It has given up, or the flush is on the pending list.
+    None,
+}
+
+impl Dispatch {
+    /// Begins to flush the keys with a prefix, which may be empty, at this time. Returns its serial.
+    pub fn submit_flush(&mut self, prefix: &[u8], due: Timestamp, now: Timestamp) -> u64 {
+        let flush =
+            PendingFlush { write: self.next_write(), prefix: prefix.into(), due_ms: due.unix_ms() };
+        let deadline = now.after_ms(self.policy.deadline_ms);
+        let caller = FlushCaller::Waiting(KeptWaker::default());
+        let open =
+            OpenFlush { flush, deadline, asked: None, retry_at: now, is_repeated: false, caller };
+        self.open_flush(open, now)
+    }
+
+    /// Takes the outcome of a flush once there is one.
+    pub fn poll_flush(&mut self, serial: u64, waker: &Waker) -> Poll<FlushOutcome> {
+        let caller = self.flushes.get_mut(&serial).map(|open| &mut open.caller);
+        if let Some(FlushCaller::Waiting(kept)) = caller {
+            kept.set(waker);
+            return Poll::Pending;
+        }
+        match self.flushes.remove(&serial).map(|open| open.caller) {
+            Some(FlushCaller::Answered(outcome)) => Poll::Ready(outcome),
+            _ => Poll::Ready(FlushOutcome::Pending),
+        }
+    }
+
+    /// Lets a flush go on without its caller, who may now read and write as if it were done.
+    pub fn abandon_flush(&mut self, serial: u64, now: Timestamp) {
+        let Some(open) = self.flushes.get_mut(&serial) else { return };
+        if let FlushCaller::Answered(_) = std::mem::replace(&mut open.caller, FlushCaller::None) {
+            self.flushes.remove(&serial);
+        } else {
+            self.ledger.add_flush(List::Pending, open.flush.clone(), now);
+        }
+    }
+
+    fn open_flush(&mut self, open: OpenFlush, now: Timestamp) -> u64 {
+        self.serial += 1;
+        self.flushes.insert(self.serial, open);
+        self.advance_flush(self.serial, now);
+        self.serial
+    }
+
+    /// Fails the flushes that are past their deadline, and takes the next step for the others.
+    pub(super) fn advance_flushes(&mut self, now: Timestamp) {
+        for serial in self.flushes.keys().copied().collect::<Vec<_>>() {
+            self.advance_flush(serial, now);
+        }
+    }
+
+    /// Ends all flushes, which leaves them pending.
+    pub(super) fn fail_flushes(&mut self, now: Timestamp) {
+        self.flushes.values_mut().for_each(|open| open.deadline = now);
+        self.advance_flushes(now);
+    }
+
+    /// Sends the pending flushes again that are not under way.
+    pub(super) fn repeat_flushes(&mut self, now: Timestamp) {
+        if self.peers.usable().next().is_none() {
+            return;
+        }
+        let mut pending = self.ledger.pending().flushes().to_vec();
+        pending.retain(|flush| self.flushes.values().all(|open| open.flush.write != flush.write));
+        for flush in pending {
+            let retry_at = now.after_ms(REPEAT_PAUSE_MS);
+            let deadline = retry_at.after_ms(self.policy.deadline_ms + REPEAT_EXTRA_MS);
+            let caller = FlushCaller::None;
+            let open =
+                OpenFlush { flush, deadline, asked: None, retry_at, is_repeated: true, caller };
+            self.open_flush(open, now);
+        }
+    }
+
+    fn advance_flush(&mut self, serial: u64, now: Timestamp) {
+        let is_hopeless = self.is_hopeless();
+        let Some(open) = self.flushes.get_mut(&serial).filter(|open| open.is_open()) else {
+            return;
+        };
+        if now >= open.deadline || is_hopeless && open.asked.is_none() {
+            return self.end_flush(serial, FlushOutcome::Pending, now);
+        }
+        if open.asked.is_some() || now < open.retry_at {
+            return;
+        }
+        // A node cannot finish a flush while one of its links is broken, so each attempt goes to the next.
+        self.flush_turn = self.flush_turn.wrapping_add(1);
+        open.asked =
+            self.peers.any_responsive(self.flush_turn).or_else(|| self.peers.least_silent());
+        if let Some(peer) = open.asked {
+            self.peers.get_mut(peer).link(LinkKind::Main).enqueue(Job::Flush(serial));
+        }
+    }
+
+    /// Has a flush sent again that a peer is not going to finish.
+    pub(super) fn lose_flush(&mut self, serial: u64, now: Timestamp) {
+        if let Some(open) = self.flushes.get_mut(&serial) {
+            open.asked = None;
+            open.retry_at = now.after_ms(REPEAT_PAUSE_MS);
+        }
+    }
+
+    pub(super) fn take_flush_result(
+        &mut self,
+        peer: usize,
+        serial: u64,
+        result: MuxResult<'_>,
+        now: Timestamp,
+    ) {
+        let Some(open) = self.flushes.get(&serial).filter(|open| open.is_open()) else { return };
+        let is_awaited = matches!(open.caller, FlushCaller::Waiting(_));
+        let refused = |line: &str| FlushOutcome::Refused(line.trim_ascii_end().to_owned());
+        let outcome = match result {
+            MuxResult::Done(_)
+                if serial <= self.peers.get_mut(peer).link(LinkKind::Main).last_batch =>
+            {
+                let flush = open.flush.clone();
+                if !self.record_write(peer, LinkKind::Main, now) {
+                    self.ledger.add_flush(List::OneSided, flush, now);
+                }
+                FlushOutcome::Done
+            }
+            MuxResult::Denied(line) if is_awaited => refused(line),
+            MuxResult::RateLimited if is_awaited => {
+                refused(&String::from_utf8_lossy(reply::TOO_MANY_REQUESTS))
+            }
+            MuxResult::Denied(line) if !line.starts_with("SERVER_ERROR") => {
+                warn!("a pending flush has been refused: {}", line.trim_ascii_end());
+                refused(line)
+            }
+            _ => return self.lose_flush(serial, now),
+        };
+        self.end_flush(serial, outcome, now);
+        self.apply_side_news(now);
+    }
+
+    fn end_flush(&mut self, serial: u64, outcome: FlushOutcome, now: Timestamp) {
+        let Some(open) = self.flushes.get_mut(&serial) else { return };
+        let FlushCaller::Waiting(waker) = &mut open.caller else {
+            if outcome != FlushOutcome::Pending {
+                self.ledger.finish_flush(open.flush.write, now);
+            }
+            self.flushes.remove(&serial);
+            return;
+        };
+        if outcome == FlushOutcome::Pending {
+            self.ledger.add_flush(List::Pending, open.flush.clone(), now);
+        }
+        waker.wake();
+        open.caller = FlushCaller::Answered(outcome);
+    }
+}
+
+impl OpenFlush {
+    pub(super) fn is_open(&self) -> bool {
+        !matches!(self.caller, FlushCaller::Answered(_))
+    }
+
+    /// The next attempt, for a node with this clock.
+    pub(super) fn attempt(
+        &mut self,
+        number: u32,
+        clock: ClockOffset,
+        now: Timestamp,
+    ) -> MuxFlush<'_> {
+        let due = Timestamp::from_unix_ms(self.flush.due_ms);
+        let is_repeated = std::mem::replace(&mut self.is_repeated, true);
+        let timing = if is_repeated && due <= now {
+            FlushTiming::Late(clock.latest(due))
+        } else {
+            FlushTiming::After(due.since(now).as_millis() as u64)
+        };
+        let deadline_ms = clock.earliest(self.deadline);
+        MuxFlush { number, deadline_ms, prefix: &self.flush.prefix, timing }
+    }
+}

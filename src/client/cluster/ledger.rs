@@ -1,0 +1,386 @@
+//! All that a client has to remember about its writes, and that must outlive its process: what it has yet to
+//! remove, what it has written without a majority, and which nodes lack its writes.
+//!
+//! Every change is a [`Change`], which can be encoded and applied again. A snapshot is a list of them too, so
+//! a state file and an upgrade need no format of their own.
+
+use super::pending::{Cleanup, PendingFlush, PendingList};
+use super::side::{NodeView, Sides};
+use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::{BorrowDecode, Encode};
+use ringcached_protocol::item::{Key, Timestamp};
+use std::mem;
+use tracing::warn;
+
+/// No change comes near it. It bounds what a damaged length can allocate.
+const CODEC: Configuration<LittleEndian, Varint, Limit<{ 16 << 20 }>> =
+    bincode::config::standard().with_limit();
+
+/// The format of the records.
+const FORMAT: u8 = 1;
+
+/// A journal is compacted when it has grown by this much more than the lists take.
+const JOURNAL_SLACK_BYTES: usize = 1 << 20;
+
+/// The writes that a client is still responsible for.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    pending: PendingList,
+    /// What has to become pending if the client moves to another side.
+    one_sided: PendingList,
+    sides: Sides,
+    /// The seed of the cluster's ring, once it is known.
+    cluster: Option<u64>,
+    /// When records were restored whose cluster has yet to be compared with the real one.
+    restored_at: Option<Timestamp>,
+    /// None unless the changes are being kept.
+    journal: Option<Journal>,
+}
+
+#[derive(Debug, Default)]
+struct Journal {
+    /// The changes that have not been taken yet.
+    changes: Vec<u8>,
+    /// The bytes that were taken since the last snapshot, if there was one.
+    appended_bytes: Option<usize>,
+}
+
+/// What to do with a state file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum JournalUpdate {
+    /// Add this batch of records.
+    Append(Vec<u8>),
+    /// Replace all batches by this one, which is empty if there is nothing to remember.
+    Replace(Vec<u8>),
+}
+
+/// Precedes the changes of a batch.
+#[derive(Encode, BorrowDecode)]
+struct BatchHead {
+    format: u8,
+    cluster: Option<u64>,
+    /// One moment by the client's clock, and by one that its successor has too.
+    now_ms: u64,
+    shared_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub(super) enum List {
+    Pending,
+    OneSided,
+}
+
+#[derive(Debug, Encode, BorrowDecode)]
+enum Change<'a> {
+    Add(List, &'a [u8], Cleanup),
+    AddFlush(List, PendingFlush),
+    Dropped(List, u64),
+    Finish(&'a [u8], u64),
+    FinishFlush(u64),
+    /// The one-sided writes become pending.
+    Move,
+    /// They are forgotten if the sides no longer have any.
+    Sides(Sides),
+}
+
+impl Ledger {
+    #[inline]
+    pub(super) fn pending(&self) -> &PendingList {
+        &self.pending
+    }
+
+    pub(super) fn sides(&self) -> &Sides {
+        &self.sides
+    }
+
+    pub(super) fn add(&mut self, list: List, key: &[u8], cleanup: Cleanup) {
+        // A full list would otherwise cost a write to the journal for every request.
+        let dropped = self.list_mut(list).dropped();
+        if self.list_mut(list).add(key, cleanup) {
+            self.log(&Change::Add(list, key, cleanup));
+        } else if dropped == 0 {
+            self.log(&Change::Dropped(list, 1));
+        }
+    }
+
+    pub(super) fn add_flush(&mut self, list: List, flush: PendingFlush, now: Timestamp) {
+        self.commit(Change::AddFlush(list, flush), now);
+    }
+
+    /// Takes the cleanup of this write off the pending list.
+    pub(super) fn finish(&mut self, key: &[u8], write: u64) {
+        if self.pending.finish(key, write) {
+            self.log(&Change::Finish(key, write));
+        }
+    }
+
+    /// Drops the removal of a key if its write is older than one that has left nothing of the old value.
+    #[inline]
+    pub(super) fn supersede(&mut self, key: &[u8], accepted: Timestamp) {
+        let is_older = |old: &&Cleanup| old.is_removal() && old.at_ms < accepted.unix_ms();
+        if let Some(&older) = self.pending.of_key(key).iter().find(is_older) {
+            self.finish(key, older.write);
+        }
+    }
+
+    pub(super) fn finish_flush(&mut self, write: u64, now: Timestamp) {
+        self.commit(Change::FinishFlush(write), now);
+    }
+
+    /// Records that a write was acknowledged with this view. Returns whether that has changed anything.
+    pub(super) fn record_write(&mut self, view: &NodeView, serial: u64, now: Timestamp) -> bool {
+        self.change_sides(now, |sides| sides.record_write(view, serial, now))
+    }
+
+    /// Makes this the side in use. It must have the majority's writes. Returns how many keys have to be removed
+    /// there, if it lacks the others.
+    pub(super) fn use_side(
+        &mut self,
+        view: &NodeView,
+        serial: u64,
+        now: Timestamp,
+    ) -> Option<usize> {
+        let moved = (!self.sides.has_minority_writes_in(view)).then(|| self.one_sided.len());
+        if moved.is_some() {
+            self.commit(Change::Move, now);
+        }
+        self.change_sides(now, |sides| sides.follow(view, serial, now));
+        moved
+    }
+
+    fn change_sides(&mut self, now: Timestamp, change: impl FnOnce(&mut Sides)) -> bool {
+        let mut sides = self.sides.clone();
+        change(&mut sides);
+        if sides == self.sides {
+            return false;
+        }
+        if sides.is_trivial() && self.sides.is_trivial() {
+            self.sides = sides;
+        } else {
+            self.commit(Change::Sides(sides), now);
+        }
+        true
+    }
+
+    fn list_mut(&mut self, list: List) -> &mut PendingList {
+        match list {
+            List::Pending => &mut self.pending,
+            List::OneSided => &mut self.one_sided,
+        }
+    }
+
+    fn commit(&mut self, change: Change<'_>, now: Timestamp) {
+        self.log(&change);
+        self.apply(change, now);
+    }
+
+    fn apply(&mut self, change: Change<'_>, now: Timestamp) {
+        match change {
+            Change::Add(list, key, cleanup) => _ = self.list_mut(list).add(key, cleanup),
+            Change::AddFlush(list, flush) => self.list_mut(list).add_flush(flush, now),
+            Change::Dropped(list, count) => self.list_mut(list).add_dropped(count),
+            Change::Finish(key, write) => _ = self.pending.finish(key, write),
+            Change::FinishFlush(write) => self.pending.finish_flush(write),
+            Change::Move => {
+                self.pending.absorb(mem::take(&mut self.one_sided), now);
+                self.sides.forget_minority_writes();
+            }
+            Change::Sides(sides) => {
+                if !sides.has_minority_writes() {
+                    self.one_sided = PendingList::default();
+                }
+                self.sides = sides;
+            }
+        }
+    }
+
+    fn log(&mut self, change: &Change<'_>) {
+        if let Some(journal) = &mut self.journal {
+            encode(change, &mut journal.changes);
+        }
+    }
+
+    /// Sets whether the changes are kept from now on. The first update is a snapshot.
+    pub(super) fn set_journaling(&mut self, is_on: bool) {
+        self.journal = is_on.then(Journal::default);
+    }
+
+    /// Whether [`Self::take_update`] has anything to return.
+    #[inline]
+    pub(super) fn has_update(&self) -> bool {
+        let is_behind =
+            |journal: &Journal| !journal.changes.is_empty() || journal.appended_bytes.is_none();
+        self.journal.as_ref().is_some_and(is_behind)
+    }
+
+    /// The changes since the last call. `shared_ms` is the time of a clock that a successor has too.
+    pub(super) fn take_update(&mut self, now: Timestamp, shared_ms: u64) -> Option<JournalUpdate> {
+        let journal = self.journal.as_mut()?;
+        let changes = mem::take(&mut journal.changes);
+        let bytes_max = self.pending.bytes() + self.one_sided.bytes() + JOURNAL_SLACK_BYTES;
+        let is_empty = self.pending.is_empty() && self.sides.is_trivial();
+        let Some(appended) = journal.appended_bytes.filter(|&bytes| bytes < bytes_max && !is_empty)
+        else {
+            journal.appended_bytes = Some(0);
+            let snapshot = if is_empty { Vec::new() } else { self.snapshot(now, shared_ms) };
+            return Some(JournalUpdate::Replace(snapshot));
+        };
+        let mut batch = self.batch_head(now, shared_ms);
+        batch.extend(changes);
+        self.journal.as_mut()?.appended_bytes = Some(appended + batch.len());
+        Some(JournalUpdate::Append(batch))
+    }
+
+    fn batch_head(&self, now: Timestamp, shared_ms: u64) -> Vec<u8> {
+        let mut batch = Vec::new();
+        let head =
+            BatchHead { format: FORMAT, cluster: self.cluster, now_ms: now.unix_ms(), shared_ms };
+        encode(&head, &mut batch);
+        batch
+    }
+
+    /// One batch that has everything.
+    pub(super) fn snapshot(&self, now: Timestamp, shared_ms: u64) -> Vec<u8> {
+        let mut batch = self.batch_head(now, shared_ms);
+        encode(&Change::Sides(self.sides.clone()), &mut batch);
+        for (list, entries) in [(List::Pending, &self.pending), (List::OneSided, &self.one_sided)] {
+            encode(&Change::Dropped(list, entries.dropped()), &mut batch);
+            for (key, cleanup) in entries.cleanups() {
+                encode(&Change::Add(list, key, cleanup), &mut batch);
+            }
+            for flush in entries.flushes() {
+                encode(&Change::AddFlush(list, flush.clone()), &mut batch);
+            }
+        }
+        batch
+    }
+
+    /// Applies a predecessor's batch, as far as it can be read. `shared_ms` is none if that had another clock.
+    /// Its writes then count as accepted now, which only removes more.
+    pub(super) fn restore(&mut self, mut batch: &[u8], now: Timestamp, shared_ms: Option<u64>) {
+        let Some(head) = decode::<BatchHead>(&mut batch).filter(|head| head.format == FORMAT)
+        else {
+            return warn!("ignoring saved removals that this release cannot read");
+        };
+        if self.cluster.zip(head.cluster).is_some_and(|(own, other)| own != other) {
+            return;
+        }
+        if self.cluster.is_none() && head.cluster.is_some() {
+            self.cluster = head.cluster;
+            self.restored_at = Some(now);
+        }
+        let ago_ms = shared_ms.map(|shared_ms| shared_ms.saturating_sub(head.shared_ms));
+        let convert = |ms: u64| match ago_ms {
+            Some(ago_ms) => {
+                ms.saturating_add(now.unix_ms()).saturating_sub(head.now_ms.saturating_add(ago_ms))
+            }
+            None => now.unix_ms().saturating_add(ms.saturating_sub(head.now_ms)),
+        };
+        while let Some(mut change) = decode::<Change<'_>>(&mut batch) {
+            match &mut change {
+                Change::Add(_, key, _) if Key::new(key).is_err() => return,
+                Change::Add(_, _, cleanup) => cleanup.at_ms = convert(cleanup.at_ms),
+                Change::AddFlush(_, flush) => flush.due_ms = convert(flush.due_ms),
+                Change::Sides(sides) => sides.adopt(convert),
+                _ => {}
+            }
+            self.commit(change, now);
+        }
+    }
+
+    /// Names the cluster that the client has reached. What was restored for another one is dropped.
+    pub(super) fn set_cluster(&mut self, seed: u64, now: Timestamp) {
+        let before = self.cluster.replace(seed);
+        let Some(restored_at) = self.restored_at.take().filter(|_| before != Some(seed)) else {
+            return;
+        };
+        warn!("dropping the saved removals, because they were meant for another cluster");
+        let all = mem::take(&mut self.pending);
+        let is_own = |ms| (restored_at.unix_ms() + 1..=now.unix_ms()).contains(&ms);
+        for (key, cleanup) in all.cleanups().filter(|(_, cleanup)| is_own(cleanup.at_ms)) {
+            self.pending.add(key, cleanup);
+        }
+        for flush in all.flushes().iter().filter(|flush| is_own(flush.due_ms)) {
+            self.pending.add_flush(flush.clone(), now);
+        }
+        self.apply(Change::Sides(Sides::default()), now);
+        self.set_journaling(self.journal.is_some());
+    }
+}
+
+fn encode(value: &impl Encode, out: &mut Vec<u8>) {
+    bincode::encode_into_std_write(value, out, CODEC).expect("a vector takes all bytes");
+}
+
+fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &mut &'a [u8]) -> Option<T> {
+    let (value, len) = bincode::borrow_decode_from_slice(bytes, CODEC).ok()?;
+    *bytes = &bytes[len..];
+    Some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
+    fn journaled() -> Ledger {
+        let mut ledger = Ledger::default();
+        ledger.set_cluster(1, at(0));
+        ledger.set_journaling(true);
+        assert_eq!(ledger.take_update(at(0), 0), Some(JournalUpdate::Replace(Vec::new())));
+        ledger
+    }
+
+    /// A batch in which `k` has failed at 1,000 ms, written 100 ms later at 5,000 ms of the shared clock.
+    fn batch() -> Vec<u8> {
+        let mut ledger = journaled();
+        ledger.add(List::Pending, b"k", Cleanup::removal(7, at(1000)));
+        match ledger.take_update(at(1100), 5000) {
+            Some(JournalUpdate::Append(batch)) => batch,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn a_successor_knows_how_long_ago_a_write_has_failed_whatever_its_own_clock_shows() {
+        for (shared_ms, accepted_ms) in [(Some(5200), 89_700), (None, 90_000)] {
+            let mut successor = Ledger::default();
+            successor.restore(&batch(), at(90_000), shared_ms);
+            assert_eq!(successor.pending().of_key(b"k"), [Cleanup::removal(7, at(accepted_ms))]);
+        }
+    }
+
+    #[test]
+    fn removals_for_another_cluster_are_dropped_but_newer_ones_are_not() {
+        let mut successor = Ledger::default();
+        successor.restore(&batch(), at(2000), None);
+        successor.add(List::Pending, b"new", Cleanup::removal(8, at(2001)));
+        successor.set_cluster(2, at(2002));
+        successor.restore(&batch(), at(2003), None);
+        let keys: Vec<_> = successor.pending().cleanups().map(|(key, _)| key).collect();
+        assert_eq!(keys, [b"new"]);
+    }
+
+    #[test]
+    fn the_journal_is_emptied_with_the_last_removal_and_untouched_by_healthy_writes() {
+        let mut ledger = journaled();
+        let view = NodeView { has_majority: true, serving: [(0, 1)].into(), ..NodeView::default() };
+        assert!(ledger.record_write(&view, 1, at(0)) && !ledger.has_update());
+        ledger.add(List::Pending, b"k", Cleanup::removal(7, at(0)));
+        ledger.finish(b"k", 7);
+        assert_eq!(ledger.take_update(at(0), 0), Some(JournalUpdate::Replace(Vec::new())));
+    }
+
+    #[test]
+    fn a_journal_that_outgrows_its_lists_is_compacted() {
+        let mut ledger = journaled();
+        let is_compacted = |write| {
+            ledger.add(List::Pending, &[b'k'; 200], Cleanup::removal(write, at(write)));
+            matches!(ledger.take_update(at(write), 0), Some(JournalUpdate::Replace(_)))
+        };
+        assert!((0..JOURNAL_SLACK_BYTES as u64 / 200).any(is_compacted));
+    }
+}

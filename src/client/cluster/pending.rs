@@ -1,0 +1,246 @@
+//! A bounded list of what has to be removed from the cluster: the items of failed writes, and flushed prefixes.
+
+use bincode::{Decode, Encode};
+use ringcached_protocol::item::Timestamp;
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// The most memory for the keys: about 100,000 of 40 bytes.
+const KEY_BYTES_MAX: usize = 16 << 20;
+
+/// What an entry takes beside its key, in a tree whose nodes are half full.
+const ENTRY_BYTES: usize = 128;
+
+/// Every request is compared with each of them.
+const FLUSHES_MAX: usize = 64;
+
+/// Cleanups by key, and flushes. A key has at most one removal, and an undo for each lock that it may hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PendingList {
+    keys: BTreeMap<Box<[u8]>, SmallVec<[Cleanup; 1]>>,
+    flushes: Vec<PendingFlush>,
+    bytes: usize,
+    /// The entries that did not fit.
+    dropped: u64,
+}
+
+/// What a write leaves to do for its key. Times are by the client's clock, unless they say otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Cleanup {
+    /// The ID of that write.
+    pub(super) write: u64,
+    /// For a removal, when the write was accepted. For an undo, when no attempt can be executed any more.
+    pub(super) at_ms: u64,
+    pub(super) kind: CleanupKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) enum CleanupKind {
+    /// Removes the value that the write was to replace.
+    Removal,
+    /// Removes the item that the write has created, if any. Its first attempt has named this time of the nodes.
+    Undo { first_sent_ms: u64 },
+}
+
+/// A flush that the cluster may not have carried out.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct PendingFlush {
+    pub(super) write: u64,
+    /// Empty for all keys.
+    pub(super) prefix: Box<[u8]>,
+    /// When it takes effect, by the client's clock.
+    pub(super) due_ms: u64,
+}
+
+impl Cleanup {
+    pub(super) fn removal(write: u64, accepted: Timestamp) -> Self {
+        Self { write, at_ms: accepted.unix_ms(), kind: CleanupKind::Removal }
+    }
+
+    pub(super) fn is_removal(self) -> bool {
+        self.kind == CleanupKind::Removal
+    }
+
+    /// Whether it may be sent. An undo that overtook its write would leave the lock behind.
+    pub(super) fn is_due(self, now: Timestamp) -> bool {
+        self.is_removal() || self.at_ms <= now.unix_ms()
+    }
+}
+
+impl PendingList {
+    /// The number of keys and prefixes.
+    pub(super) fn len(&self) -> usize {
+        self.keys.len() + self.flushes.len()
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.flushes.is_empty()
+    }
+
+    /// About the memory that the keys take.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn dropped(&self) -> u64 {
+        self.dropped
+    }
+
+    pub(super) fn add_dropped(&mut self, count: u64) {
+        self.dropped = self.dropped.saturating_add(count);
+    }
+
+    /// Returns false if the list is full.
+    pub(super) fn add(&mut self, key: &[u8], new: Cleanup) -> bool {
+        let is_same =
+            |old: &&mut Cleanup| old.write == new.write || old.is_removal() && new.is_removal();
+        if let Some(old) = self.keys.get_mut(key).and_then(|all| all.iter_mut().find(is_same)) {
+            if old.at_ms <= new.at_ms {
+                *old = new;
+            }
+        } else if self.bytes + ENTRY_BYTES + key.len() > KEY_BYTES_MAX {
+            self.dropped += 1;
+            return false;
+        } else {
+            self.bytes += ENTRY_BYTES + key.len();
+            self.keys.entry(key.into()).or_default().push(new);
+        }
+        true
+    }
+
+    /// As on a node, a flush replaces one of the same prefix that is still to come. One that is due also covers
+    /// the earlier ones.
+    pub(super) fn add_flush(&mut self, new: PendingFlush, now: Timestamp) {
+        let is_due = |flush: &PendingFlush| flush.due_ms <= now.unix_ms();
+        let covers = |one: &PendingFlush, other: &PendingFlush| {
+            one.prefix == other.prefix && is_due(one) && other.due_ms <= one.due_ms
+        };
+        if self.flushes.iter().any(|old| covers(old, &new)) {
+            return;
+        }
+        self.flushes.retain(|old| !covers(&new, old) && (old.prefix != new.prefix || is_due(old)));
+        if self.flushes.len() >= FLUSHES_MAX && !new.prefix.is_empty() {
+            self.dropped += 1;
+        } else {
+            self.flushes.push(new);
+        }
+    }
+
+    /// Adds all of another list.
+    pub(super) fn absorb(&mut self, other: Self, now: Timestamp) {
+        self.add_dropped(other.dropped);
+        for (key, cleanup) in other.cleanups() {
+            self.add(key, cleanup);
+        }
+        for flush in other.flushes {
+            self.add_flush(flush, now);
+        }
+    }
+
+    /// The cleanups of a key, the oldest first.
+    #[inline]
+    pub(super) fn of_key(&self, key: &[u8]) -> &[Cleanup] {
+        self.keys.get(key).map_or(&[], SmallVec::as_slice)
+    }
+
+    /// The removal that stands for the flushes of this key which should have taken effect by now.
+    #[inline]
+    pub(super) fn flush_of(&self, key: &[u8], now: Timestamp) -> Option<Cleanup> {
+        let covers =
+            |flush: &&PendingFlush| flush.due_ms <= now.unix_ms() && key.starts_with(&flush.prefix);
+        let last = self.flushes.iter().filter(covers).max_by_key(|flush| flush.due_ms)?;
+        Some(Cleanup::removal(last.write, Timestamp::from_unix_ms(last.due_ms)))
+    }
+
+    /// Takes the cleanup of this write off the list. Returns whether it was there.
+    pub(super) fn finish(&mut self, key: &[u8], write: u64) -> bool {
+        let Some(all) = self.keys.get_mut(key) else { return false };
+        let Some(at) = all.iter().position(|cleanup| cleanup.write == write) else { return false };
+        all.remove(at);
+        if all.is_empty() {
+            self.keys.remove(key);
+        }
+        self.bytes -= ENTRY_BYTES + key.len();
+        true
+    }
+
+    pub(super) fn finish_flush(&mut self, write: u64) {
+        self.flushes.retain(|flush| flush.write != write);
+    }
+
+    /// The keys after this one, in order.
+    pub(super) fn keys_after(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[Cleanup])> {
+        let later = self.keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        later.map(|(key, all)| (&**key, all.as_slice()))
+    }
+
+    pub(super) fn cleanups(&self) -> impl Iterator<Item = (&[u8], Cleanup)> {
+        self.keys_after(b"").flat_map(|(key, all)| all.iter().map(move |&cleanup| (key, cleanup)))
+    }
+
+    pub(super) fn flushes(&self) -> &[PendingFlush] {
+        &self.flushes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
+    fn flush(prefix: &[u8], due_ms: u64) -> PendingFlush {
+        PendingFlush { write: due_ms, prefix: prefix.into(), due_ms }
+    }
+
+    #[test]
+    fn a_key_waits_for_the_removal_of_its_latest_write_and_for_every_undo() {
+        let mut list = PendingList::default();
+        let undo =
+            |write| Cleanup { write, at_ms: 0, kind: CleanupKind::Undo { first_sent_ms: 0 } };
+        for write in [1, 3, 2] {
+            list.add(b"k", Cleanup::removal(write, at(10 * write)));
+            list.add(b"k", undo(10 + write));
+        }
+        assert!(!list.finish(b"k", 1));
+        assert_eq!(list.of_key(b"k"), [Cleanup::removal(3, at(30)), undo(11), undo(13), undo(12)]);
+        assert!([3, 11, 12, 13].into_iter().all(|write| list.finish(b"k", write)));
+        assert_eq!(list, PendingList::default());
+    }
+
+    #[test]
+    fn what_does_not_fit_is_counted() {
+        let mut list = PendingList::default();
+        let fitting = KEY_BYTES_MAX / (ENTRY_BYTES + 200);
+        for key in 0..fitting + 2 {
+            list.add(format!("{key:0200}").as_bytes(), Cleanup::removal(1, at(1)));
+        }
+        (0..=FLUSHES_MAX).for_each(|prefix| list.add_flush(flush(&[prefix as u8], 0), at(0)));
+        list.add_flush(flush(b"", 0), at(0));
+        assert_eq!((list.len(), list.dropped()), (fitting + FLUSHES_MAX + 1, 3));
+    }
+
+    #[test]
+    fn a_flush_covers_its_prefix_once_it_is_due() {
+        let mut list = PendingList::default();
+        list.add_flush(flush(b"a:", 10), at(0));
+        let covers = |key, ms| list.flush_of(key, at(ms)).is_some();
+        assert_eq!(
+            [covers(b"a:1", 9), covers(b"a:1", 10), covers(b"b:1", 10)],
+            [false, true, false]
+        );
+    }
+
+    #[test]
+    fn a_flush_that_is_due_is_only_replaced_by_a_later_one_that_is_due_too() {
+        let mut list = PendingList::default();
+        for due_ms in [20, 10, 30, 90, 80] {
+            list.add_flush(flush(b"", due_ms), at(50));
+        }
+        assert_eq!(list.flushes(), [flush(b"", 30), flush(b"", 80)]);
+    }
+}
