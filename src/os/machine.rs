@@ -6,7 +6,13 @@ use std::path::Path;
 /// IDs that all processes of this machine can read, and no other machine. The first outlasts a reboot,
 /// but most containers have only the second. The fallback has none.
 pub fn machine_ids() -> impl Iterator<Item = String> {
-    ["/etc/machine-id", "/proc/sys/kernel/random/boot_id"].into_iter().filter_map(read_linux_file)
+    read_linux_file("/etc/machine-id").into_iter().chain(boot_id())
+}
+
+/// An ID that changes whenever [`since_boot`](crate::since_boot) starts over. The fallback has none.
+#[must_use]
+pub fn boot_id() -> Option<String> {
+    read_linux_file("/proc/sys/kernel/random/boot_id")
 }
 
 /// The bytes of memory that this process may use: those of the machine, or of its control group if

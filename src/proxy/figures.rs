@@ -55,6 +55,7 @@ fn all(proxy: &Proxy, sums: &Sums) -> Vec<ProxyFigure> {
         ("removals_pending", "removals_pending", "Keys and prefixes that the proxy has yet to remove", Gauge, cluster.pending_removals as u64),
         ("removals_done", "removals_total", "Keys that were cleaned up because their write had failed", Counter, counts.keys_removed),
         ("removals_dropped", "removals_dropped_total", "Failed writes that there was no room to remember; their old values may be served", Counter, cluster.dropped_removals),
+        ("state_file_errors", "state_file_errors_total", "Failed writes of the state file, whose removals a crash would lose", Counter, proxy.0.state_file.get().map_or(0, |health| health.errors())),
         ("side_changes", "side_changes_total", "Moves to another side of a partition", Counter, counts.side_changes),
     ]
 }

@@ -1,9 +1,10 @@
 //! Starts and stops the threads of a proxy.
 
 use crate::figures::{self, RecentFigures};
+use crate::state_file::{StateFile, StateFileHealth};
 use crate::thread::ProxyThread;
 use ringcached_access::Users;
-use ringcached_client::internal::ClusterClient;
+use ringcached_client::internal::{ClusterClient, StateJournal};
 use ringcached_client::{ClientBuilder, ClientError};
 use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, ConnectionEvent, ConnectionRegistry, ConnectionStats,
@@ -22,9 +23,6 @@ pub(crate) const BUFFERS_BYTES: usize = 32 << 20;
 
 /// How long the start waits for a node.
 const START_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How long a proxy that stops goes on with the removals that it owes.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
 
 /// After the deadline, the replies of a batch take this long to be written.
 const REPLY_TIME: Duration = Duration::from_millis(100);
@@ -55,6 +53,7 @@ pub(crate) struct SharedProxy {
     pub(crate) config: ProxyConfig,
     pub(crate) name: OnceLock<String>,
     pub(crate) client: ClusterClient,
+    pub(crate) state_file: OnceLock<Arc<StateFileHealth>>,
     pub(crate) clock: Clock,
     pub(crate) counters: Box<[Counters]>,
     pub(crate) denials: RecentRequesters,
@@ -85,6 +84,7 @@ impl Proxy {
         Self(Arc::new(SharedProxy {
             client: ClusterClient::for_proxy(config.nodes.clone().timeout(config.deadline)),
             name: OnceLock::new(),
+            state_file: OnceLock::new(),
             clock: Clock::system(),
             counters: (0..config.threads).map(|_| Counters::default()).collect(),
             denials: RecentRequesters::default(),
@@ -114,6 +114,22 @@ impl Proxy {
             () = client.run() => Err(ClientError::TimedOut),
             found = client.wait_until_linked(START_PATIENCE) => found,
         }
+    }
+
+    /// Takes on what an earlier process has left pending in a state file. This writes nothing.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is no state file.
+    pub fn load_state(&self, file: &StateFile) -> io::Result<()> {
+        let saved = file.read()?;
+        self.0.client.replay(saved.iter(), saved.is_same_boot.then(|| file.now_ms()));
+        Ok(())
+    }
+
+    /// Keeps what is pending in this file from now on. A predecessor must have retired.
+    pub fn keep_state_in(&self, file: StateFile) {
+        _ = self.0.state_file.set(file.health());
+        self.0.client.set_journal(Some(Box::new(file)));
     }
 
     /// Serves the applications that connect to these listeners.
@@ -182,26 +198,34 @@ impl ServingProxy {
     }
 
     /// Answers the requests that have arrived, closes all connections, and removes the keys of failed writes
-    /// if it can. Returns the number of those that it couldn't.
+    /// if it can within the `timeout`. Returns the number of those that are lost, because no state file has them.
     ///
     /// # Errors
     /// If a thread has failed.
-    pub fn stop(self) -> io::Result<usize> {
+    pub fn stop(self, timeout: Duration) -> io::Result<usize> {
         self.finish_requests();
         let client = &self.proxy.0.client;
-        let until = Instant::now() + STOP_PATIENCE;
+        let until = Instant::now() + timeout;
         while client.has_work() && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(10));
         }
+        // This fails the writes that are still under way, so that their keys count, and reach the state file.
+        _ = client.save();
         let left = client.status().pending_removals;
-        if left > 0 {
+        let is_saved = self.proxy.0.state_file.get().is_some_and(|health| health.is_complete());
+        if left > 0 && is_saved {
+            warn!(
+                "stopping with {left} failed sets, deletes or flushes in the state file. Their old values stay \
+                 in the cluster until a proxy starts with that file. If none is going to, run `ringcached flush`"
+            );
+        } else if left > 0 {
             error!(
                 "stopping with {left} failed sets, deletes or flushes whose old values are still in the \
                  cluster. Once the nodes answer again, run `ringcached flush`"
             );
         }
         drop(self.keeps_links);
-        self.clients.wait().map(|()| left)
+        self.clients.wait().map(|()| if is_saved { 0 } else { left })
     }
 
     /// Answers the requests that are under way, and returns the connections without closing them.

@@ -143,6 +143,19 @@ keys fill "$LOCAL"
 scenario "a crash of the proxy refuses no connection, however often it happens"
 for _ in {1..10}; do crash_proxy; done
 keys check "$LOCAL"
+
+scenario "a pending removal survives a crash and a restart of the proxy"
+ringcached set outdated old --server "$LOCAL"
+nodes=("$(main_pid)" "$(main_pid cache-2)" "$(main_pid cache-3)")
+kill -STOP "${nodes[@]}"
+if ringcached delete outdated --server "$LOCAL" 2>/dev/null; then fail "the delete has succeeded"; fi
+crash_proxy
+systemctl restart ringcached-proxy
+[[ -s /var/lib/ringcached-proxy/state ]] || fail "the removal is not in the state file"
+kill -CONT "${nodes[@]}"
+eventually test ! -e /var/lib/ringcached-proxy/state
+eventually ringcached status
+if ringcached get outdated --server 10.0.0.1:11211 &>/dev/null; then fail "the old value is still there"; fi
 systemctl stop ringcached-proxy.socket ringcached-proxy
 
 scenario "HAProxy hides a restart"
@@ -163,4 +176,4 @@ eventually test ! -e "/proc/$(main_pid)"
 systemctl stop haproxy cache-2 cache-3
 ip link delete lan
 dpkg --purge ringcached >/dev/null
-[[ ! -e /etc/ringcached && ! -e /etc/default/ringcached-proxy && ! -e /var/lib/ringcached ]] || fail "the package has left files behind"
+[[ ! -e /etc/ringcached && ! -e /etc/default/ringcached-proxy && ! -e /var/lib/ringcached && ! -e /var/lib/ringcached-proxy ]] || fail "the package has left files behind"

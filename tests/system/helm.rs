@@ -258,6 +258,16 @@ fn proxy_arguments(container: &Yaml) -> String {
     arguments
 }
 
+/// The root file system is read-only, and would not survive a crash of the container anyway.
+#[track_caller]
+fn assert_keeps_state(pod: &Yaml, container: &Yaml) {
+    let mount = &container["volumeMounts"][0];
+    let flag = format!("--state-file={}/", mount["mountPath"].as_str().unwrap());
+    assert!(proxy_arguments(container).contains(&flag));
+    assert_eq!(pod["volumes"][0]["name"], mount["name"]);
+    assert!(!pod["volumes"][0]["emptyDir"].is_badvalue());
+}
+
 #[test]
 fn only_their_own_local_service_selects_the_proxies() {
     let objects = with_proxies("serviceMonitor.enabled=true").unwrap();
@@ -281,7 +291,8 @@ fn only_their_own_local_service_selects_the_proxies() {
     let container = &template["spec"]["containers"][0];
     assert!(proxy_arguments(container).ends_with(" --allow-anyone --server=cache"));
     assert_eq!(container["readinessProbe"]["httpGet"]["path"].as_str(), Some("/livez"));
-    assert!(template["spec"]["volumes"].is_badvalue());
+    assert_keeps_state(&template["spec"], container);
+    assert!(template["spec"]["volumes"][1].is_badvalue());
 }
 
 #[test]
@@ -295,7 +306,7 @@ fn proxies_get_their_own_secret_and_options() {
     let arguments = proxy_arguments(&pod["containers"][0]);
     let own = "$(ZONE) --auth-file=/users --ca=/ca --connections=2000000 --server=cache --user=app";
     assert!(arguments.ends_with(own), "{arguments}");
-    assert_eq!(pod["volumes"][0]["secret"]["secretName"].as_str(), Some("login"));
+    assert_eq!(pod["volumes"][1]["secret"]["secretName"].as_str(), Some("login"));
     assert_eq!(pod["priorityClassName"].as_str(), Some("high"));
     assert!(set["updateStrategy"]["rollingUpdate"].is_badvalue());
 }
@@ -322,4 +333,5 @@ fn the_sidecar_listens_only_inside_its_pod() {
     let sidecar = &objects[0]["spec"]["template"]["spec"]["initContainers"][0];
     assert_eq!(sidecar["restartPolicy"].as_str(), Some("Always"));
     assert!(!proxy_arguments(sidecar).contains("--listen"));
+    assert_keeps_state(&objects[0]["spec"]["template"]["spec"], sidecar);
 }

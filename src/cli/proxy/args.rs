@@ -84,6 +84,11 @@ pub(crate) struct ProxyArgs {
     #[arg(long, value_name = "PATH")]
     pub(super) upgrade_socket: Option<PathBuf>,
 
+    /// Keep pending removals in this file, so that they survive a crash or a restart. Each proxy needs its own,
+    /// in a directory that it can write to
+    #[arg(long, value_name = "PATH")]
+    pub(super) state_file: Option<PathBuf>,
+
     /// Write the proxy's addresses to this file, as JSON, once it is ready for applications
     #[arg(long, value_name = "PATH")]
     pub(super) ready_file: Option<PathBuf>,

@@ -10,10 +10,12 @@ pub(crate) use args::{EXAMPLES, ProxyArgs};
 use crate::operator::NodeAccess;
 use crate::serve::{AnnounceFileDraft, allow_connections, notify};
 use ringcached_client::{ClientError, ErrorReplyKind};
+use ringcached_connections::SuspendedConnection;
 use ringcached_node::Log;
 use ringcached_os::activated_sockets;
 use ringcached_proxy::{
-    Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, TAKE_OVER_BYTES, TakeOverRequest,
+    Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, StateFile, TAKE_OVER_BYTES,
+    TakeOverRequest,
 };
 use ringcached_terminal::{CliError, Exit, numbers, output};
 use serde_json::json;
@@ -38,6 +40,15 @@ const TAKE_OVER_FLAG: &str = "--take-over";
 
 /// How long a new process may take to read its options and to find the nodes.
 const SUCCESSOR_START_TIME: Duration = Duration::from_secs(30);
+
+/// How long a proxy that stops goes on with its pending removals.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// It stops sooner if the next process can finish them, because applications may be waiting for that one.
+const RESTART_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The name under which the lock of the state file is handed over.
+const STATE_LOCK: &str = "the lock of --state-file";
 
 /// A name has to fit into the frame that tells the nodes about the proxy.
 const NAME_CHARS_MAX: usize = 100;
@@ -109,24 +120,7 @@ async fn start_and_serve(
     if let Some(mistake) = trouble.as_ref().and_then(|why| mistake_in(&servers, why)) {
         return Err(CliError::failed(mistake));
     }
-    let (Inheritance { sockets, mut connections }, predecessor) = inherit(args, proxy)?;
-    let sockets = ProxySockets::open(args, activated, sockets)?;
-    proxy.set_name(name_of(&sockets));
-    if let Some(predecessor) = predecessor {
-        predecessor.retire().map_err(|why| cannot_take_over(&why))?;
-        info!(
-            "took over {} from the previous process",
-            numbers::counted(connections.len(), "connection")
-        );
-    } else {
-        if let Some(why) = trouble {
-            warn!(
-                "no node answers at {servers}: {why}. Check that --server names a node's port for clients, \
-                 and that --tls matches it. Until a node answers, reads miss and writes fail"
-            );
-        }
-        connections = sockets.accept_waiting(args.connections as usize);
-    }
+    let (sockets, mut connections) = take_up_work(args, activated, proxy, trouble)?;
     let (_, known) = proxy.nodes_in_use();
     let serve = |connections| proxy.serve(sockets.for_applications(connections)?);
     let mut serving = serve(connections).map_err(CliError::failed)?;
@@ -158,13 +152,69 @@ async fn start_and_serve(
         serving = serve(connections).map_err(CliError::failed)?;
     }
     notify("STOPPING=1");
+    let can_resume = sockets.are_activated() && args.state_file.is_some();
     sockets.remove_files();
     // Otherwise connections would queue on sockets that nobody accepts from.
     drop(sockets);
-    match serving.stop().map_err(CliError::failed)? {
+    match serving
+        .stop(if can_resume { RESTART_TIMEOUT } else { STOP_TIMEOUT })
+        .map_err(CliError::failed)?
+    {
         0 => Ok(Exit::Ok),
         left => Err(CliError::failed(format!("{left} keys or prefixes could not be removed"))),
     }
+}
+
+/// Gets the sockets, the connections and the pending removals, from a predecessor if there is one.
+fn take_up_work(
+    args: &ProxyArgs,
+    activated: Vec<OwnedFd>,
+    proxy: &Proxy,
+    trouble: Option<ClientError>,
+) -> Result<(ProxySockets, Vec<SuspendedConnection>), CliError> {
+    let servers = args.server.join(", ");
+    let (Inheritance { mut sockets, mut connections }, predecessor) = inherit(args, proxy)?;
+    let lock = sockets.remove(STATE_LOCK);
+    let mut sockets = ProxySockets::open(args, activated, sockets)?;
+    let load = |path| load_state_file(path, lock, &mut sockets, proxy);
+    let state_file = args.state_file.as_deref().map(load).transpose()?;
+    proxy.set_name(name_of(&sockets));
+    if let Some(predecessor) = predecessor {
+        predecessor.retire().map_err(|why| cannot_take_over(&why))?;
+        info!(
+            "took over {} from the previous process",
+            numbers::counted(connections.len(), "connection")
+        );
+    } else {
+        if let Some(why) = trouble {
+            warn!(
+                "no node answers at {servers}: {why}. Check that --server names a node's port for clients, \
+                 and that --tls matches it. Until a node answers, reads miss and writes fail"
+            );
+        }
+        connections = sockets.accept_waiting(args.connections as usize);
+    }
+    if let Some(file) = state_file {
+        proxy.keep_state_in(file);
+    }
+    Ok((sockets, connections))
+}
+
+/// Locks and reads the state file, while a predecessor could still go on if that fails.
+fn load_state_file(
+    path: &Path,
+    inherited_lock: Option<OwnedFd>,
+    sockets: &mut ProxySockets,
+    proxy: &Proxy,
+) -> Result<StateFile, CliError> {
+    let loaded = StateFile::open(path, inherited_lock).and_then(|file| {
+        proxy.load_state(&file)?;
+        sockets.add_named(STATE_LOCK, file.share_lock()?);
+        Ok(file)
+    });
+    loaded.map_err(|why| {
+        CliError::failed(format!("cannot use --state-file {}: {why}", path.display()))
+    })
 }
 
 /// Says why no node can be used at the start, and what to do, if waiting won't help. A cluster that is down is

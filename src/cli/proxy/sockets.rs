@@ -53,6 +53,16 @@ impl ProxySockets {
         Ok(sockets)
     }
 
+    /// Has a descriptor of another kind handed to a successor along with the sockets.
+    pub(super) fn add_named(&mut self, name: &str, descriptor: OwnedFd) {
+        self.open.insert(name.to_owned(), descriptor);
+    }
+
+    /// Whether a service manager keeps the sockets open when this process ends.
+    pub(super) fn are_activated(&self) -> bool {
+        self.activated().next().is_some()
+    }
+
     pub(super) fn named(&self) -> &NamedSockets {
         &self.open
     }

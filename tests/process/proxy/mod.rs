@@ -8,6 +8,7 @@ mod replies;
 mod routing;
 mod sharing;
 mod startup;
+mod state_file;
 mod upgrade;
 
 use crate::support::connection::Connection;

@@ -14,11 +14,15 @@ use std::time::{Duration, Instant};
 pub(super) fn begin_outage(keys: &[&str]) -> (Cluster, Proxy) {
     let mut cluster = Cluster::builder().nodes(1).warm_file().start();
     let proxy = Proxy::builder(cluster[0].address()).flags("--deadline 60s").start();
+    store_and_stop(&mut cluster, &proxy, keys);
+    (cluster, proxy)
+}
+
+pub(super) fn store_and_stop(cluster: &mut Cluster, proxy: &Proxy, keys: &[impl AsRef<str>]) {
     proxy.wait_until_using(1);
     store_all(&mut proxy.connect(), keys, "old");
     cluster.pop().stop();
     proxy.wait_until_using(0);
-    (cluster, proxy)
 }
 
 /// Starts the node again. From the first moment on, the proxy must not serve the `outdated` keys, and in the

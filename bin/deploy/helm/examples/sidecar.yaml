@@ -1,5 +1,5 @@
-# An application with a proxy of its own, which it finds at 127.0.0.1:11211. Copy `initContainers` into your pod spec,
-# and set the image to that of your nodes.
+# An application with a proxy of its own, which it finds at 127.0.0.1:11211. Copy `initContainers` and `volumes` into
+# your pod spec, and set the image to that of your nodes.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -23,7 +23,10 @@ spec:
           # This makes it a sidecar, which starts before the application and stops after it.
           restartPolicy: Always
           # `ringcached` is the chart's Service. From another namespace, it is `ringcached.NAMESPACE`.
-          args: [proxy, --server=ringcached, --zone=$(ZONE), "--admin-listen=0.0.0.0:12211"]
+          args: [proxy, --server=ringcached, --zone=$(ZONE), --state-file=/state/proxy, "--admin-listen=0.0.0.0:12211"]
+          volumeMounts:
+            - name: ringcached-proxy
+              mountPath: /state
           env:
             # Kubernetes 1.35 and later copy this label from the machine.
             - name: ZONE
@@ -48,6 +51,10 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+      volumes:
+        # Pending removals survive a crash of the proxy's container here.
+        - name: ringcached-proxy
+          emptyDir: {}
       containers:
         - name: app
           image: your-application

@@ -52,6 +52,7 @@ spec:
             - proxy
             - --listen=0.0.0.0
             - --admin-listen=0.0.0.0:12211
+            - --state-file=/state/proxy
             - --zone=$(ZONE)
             {{- include "proxy-flags" . | trim | nindent 12 }}
           env:
@@ -94,12 +95,19 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-      {{- with .Values.proxy.existingSecret }}
           volumeMounts:
+            - name: state
+              mountPath: /state
+            {{- if .Values.proxy.existingSecret }}
             - name: credentials
               mountPath: /etc/ringcached
               readOnly: true
+            {{- end }}
       volumes:
+        # Pending removals survive a crash of the container here.
+        - name: state
+          emptyDir: {}
+      {{- with .Values.proxy.existingSecret }}
         - name: credentials
           secret:
             secretName: {{ . }}

@@ -1,0 +1,397 @@
+//! Keeps a proxy's pending removals, flushes and one-sided writes in a file, so that they survive a crash.
+//!
+//! The engine decides what the records mean, and which cluster they belong to. This module only stores its
+//! batches:
+//!
+//! ```text
+//! file  = MAGIC, version: u8, boot: u64, batch*
+//! batch = length: u32, checksum: u64, records
+//! ```
+//!
+//! A process may be killed in the middle of any write. An append then leaves a torn last batch, whose reply no
+//! application has seen, so it can be ignored. A snapshot is written to `PATH.new` and renamed, so it is either
+//! complete or not there. That changes the inode, which is why the lock is on `PATH.lock`.
+//!
+//! Nothing is synced, because the kernel keeps what a crashed process has written, and a sync before each reply
+//! would be too slow. While nothing is pending, there is no file.
+
+use ringcached_client::internal::StateJournal;
+use rustix::fs::{Mode, OFlags};
+use rustix::process::geteuid;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use tracing::{error, info, warn};
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAGIC: &[u8] = b"ringcached proxy state\n";
+
+/// It covers the engine's records too.
+const VERSION: u8 = 1;
+
+const HEADER_BYTES: usize = MAGIC.len() + 1 + 8;
+const BATCH_HEAD_BYTES: usize = 4 + 8;
+
+/// The engine compacts the file long before this. It is read at once, so it has to fit into the proxy's memory.
+const FILE_BYTES_MAX: u64 = 96 << 20;
+
+/// The state file of a proxy, which no other proxy can use while this exists.
+#[derive(Debug)]
+pub struct StateFile {
+    path: PathBuf,
+    lock: File,
+    /// Whether the lock has come from a predecessor, which has handed over the file's contents too.
+    is_inherited: bool,
+    /// Identifies this boot of the machine; zero if the system doesn't tell.
+    boot: u64,
+    /// The file and the end of its last batch, once this process has written it.
+    log: Option<(File, u64)>,
+    health: Arc<StateFileHealth>,
+}
+
+/// How the writes of a state file have gone.
+#[derive(Debug, Default)]
+pub(crate) struct StateFileHealth {
+    errors: AtomicU64,
+    /// Whether a write has failed since the last snapshot.
+    is_incomplete: AtomicBool,
+}
+
+/// What an earlier process has left in a state file.
+#[derive(Debug, Default)]
+pub(crate) struct SavedBatches {
+    /// Without the header.
+    bytes: Vec<u8>,
+    pub(crate) is_same_boot: bool,
+}
+
+impl StateFile {
+    /// Locks the file at this path, which need not exist. A predecessor may have passed on its
+    /// [lock](Self::share_lock).
+    ///
+    /// # Errors
+    /// If another proxy uses the file, or the lock cannot be created.
+    pub fn open(path: &Path, inherited_lock: Option<OwnedFd>) -> io::Result<Self> {
+        let own_lock = open_private(&sibling(path, ".lock"), OFlags::RDONLY | OFlags::CREATE)?;
+        let identity = |file: &File| file.metadata().map(|found| (found.dev(), found.ino())).ok();
+        let inherited_lock =
+            inherited_lock.map(File::from).filter(|lock| identity(lock) == identity(&own_lock));
+        let is_inherited = inherited_lock.is_some();
+        let lock = inherited_lock.unwrap_or(own_lock);
+        lock.try_lock().map_err(|why| match why {
+            TryLockError::WouldBlock => io::Error::other("another proxy is using it"),
+            TryLockError::Error(why) => why,
+        })?;
+        let boot = ringcached_os::boot_id().map_or(0, |id| xxh3_64(id.as_bytes()));
+        Ok(Self {
+            path: path.to_owned(),
+            lock,
+            is_inherited,
+            boot,
+            log: None,
+            health: Arc::default(),
+        })
+    }
+
+    /// A descriptor that holds the lock too. Passing it to a successor leaves no moment at which a third
+    /// process could take the file, and keeps it locked if the upgrade fails.
+    ///
+    /// # Errors
+    /// If the process has too many open files.
+    pub fn share_lock(&self) -> io::Result<OwnedFd> {
+        self.lock.try_clone().map(OwnedFd::from)
+    }
+
+    pub(crate) fn health(&self) -> Arc<StateFileHealth> {
+        Arc::clone(&self.health)
+    }
+
+    /// Reads what an earlier process has left. Damage is no error, because it must not keep the proxy down. But
+    /// a file of another kind is one, because it would be overwritten.
+    pub(crate) fn read(&self) -> io::Result<SavedBatches> {
+        if self.is_inherited {
+            return Ok(SavedBatches::default());
+        }
+        let file = match open_private(&self.path, OFlags::RDONLY) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(SavedBatches::default()),
+            file => file?,
+        };
+        let mut bytes = Vec::with_capacity(file.metadata()?.len().min(FILE_BYTES_MAX) as usize);
+        file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        // A power cut may leave a file empty, or full of zeros.
+        if !bytes.starts_with(MAGIC) && bytes.iter().take(MAGIC.len()).any(|&byte| byte != 0) {
+            return Err(io::Error::other("it is not the state file of a proxy"));
+        }
+        let path = self.path.display();
+        if bytes.len() < HEADER_BYTES || bytes[MAGIC.len()] != VERSION {
+            if !bytes.is_empty() {
+                error!(
+                    "the state file {path} is damaged or of another release, so its pending removals are lost. \
+                     If you cannot accept old values, run `ringcached flush`"
+                );
+            }
+            return Ok(SavedBatches::default());
+        }
+        let is_same_boot = self.boot != 0 && bytes.starts_with(&self.header());
+        bytes.drain(..HEADER_BYTES);
+        let saved = SavedBatches { bytes, is_same_boot };
+        let intact: usize = saved.iter().map(|records| BATCH_HEAD_BYTES + records.len()).sum();
+        if intact < saved.bytes.len() {
+            warn!(
+                "ignoring the last {} bytes of the state file {path}. That is harmless after a crash of the \
+                 proxy, but after one of the machine, pending removals may be lost",
+                saved.bytes.len() - intact
+            );
+        }
+        Ok(saved)
+    }
+
+    fn header(&self) -> Vec<u8> {
+        [MAGIC, &[VERSION], &self.boot.to_le_bytes()].concat()
+    }
+
+    fn try_append(&mut self, records: &[u8]) -> io::Result<()> {
+        let Some((file, end)) = &mut self.log else { return self.try_replace(records) };
+        // The records have keys that applications have chosen, so no part of them may stay behind the end.
+        *end = write_batch(file, *end, records).inspect_err(|_| _ = file.set_len(*end))?;
+        Ok(())
+    }
+
+    fn try_replace(&mut self, records: &[u8]) -> io::Result<()> {
+        if records.is_empty() {
+            remove_if_present(&self.path)?;
+            self.log = None;
+            return Ok(());
+        }
+        let draft = sibling(&self.path, ".new");
+        remove_if_present(&draft)?;
+        let file = open_private(&draft, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+        let write = || {
+            file.write_all_at(&self.header(), 0)?;
+            let end = write_batch(&file, HEADER_BYTES as u64, records)?;
+            fs::rename(&draft, &self.path).map(|()| end)
+        };
+        let end = write().inspect_err(|_| _ = fs::remove_file(&draft))?;
+        self.log = Some((file, end));
+        Ok(())
+    }
+
+    fn record_error(&self, why: &io::Error) {
+        self.health.errors.fetch_add(1, Relaxed);
+        if !self.health.is_incomplete.swap(true, Relaxed) {
+            error!(
+                "cannot write the state file {}: {why}. The proxy goes on, but a crash would now lose pending \
+                 removals",
+                self.path.display()
+            );
+        }
+    }
+}
+
+impl StateJournal for StateFile {
+    fn now_ms(&self) -> u64 {
+        ringcached_os::since_boot().as_millis() as u64
+    }
+
+    fn append(&mut self, records: &[u8]) {
+        if let Err(why) = self.try_append(records) {
+            self.record_error(&why);
+        }
+    }
+
+    fn replace(&mut self, records: &[u8]) {
+        if let Err(why) = self.try_replace(records) {
+            self.record_error(&why);
+        } else if self.health.is_incomplete.swap(false, Relaxed) {
+            info!("the state file {} is up to date again", self.path.display());
+        }
+    }
+}
+
+impl StateFileHealth {
+    pub(crate) fn errors(&self) -> u64 {
+        self.errors.load(Relaxed)
+    }
+
+    /// Whether the file has all that is pending.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_incomplete.load(Relaxed)
+    }
+}
+
+impl SavedBatches {
+    /// The batches before the first that is torn or damaged.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || {
+            let (length, after) = rest.split_first_chunk()?;
+            let (checksum, after) = after.split_first_chunk()?;
+            let (records, after) = after.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+            (xxh3_64(records) == u64::from_le_bytes(*checksum)).then(|| {
+                rest = after;
+                records
+            })
+        })
+    }
+}
+
+/// Returns the end of the batch.
+fn write_batch(file: &File, offset: u64, records: &[u8]) -> io::Result<u64> {
+    let records_offset = offset + BATCH_HEAD_BYTES as u64;
+    let end = records_offset + records.len() as u64;
+    if end > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let length = records.len() as u32;
+    file.write_all_at(
+        &[&length.to_le_bytes()[..], &xxh3_64(records).to_le_bytes()].concat(),
+        offset,
+    )?;
+    file.write_all_at(records, records_offset)?;
+    Ok(end)
+}
+
+/// Opens a file that no other user can have planted. Whoever writes the state file can remove any key that the
+/// proxy may, and whoever reads it learns keys, which may be session IDs.
+fn open_private(path: &Path, access: OFlags) -> io::Result<File> {
+    // Without NONBLOCK, a named pipe would keep the call from returning.
+    let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let refusal = || {
+        io::Error::other(format!("{} has to be a regular file of the proxy's user", path.display()))
+    };
+    let file = match rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR) {
+        Err(rustix::io::Errno::LOOP) => return Err(refusal()),
+        opened => File::from(opened?),
+    };
+    let found = file.metadata()?;
+    if found.is_file() && found.uid() == geteuid().as_raw() { Ok(file) } else { Err(refusal()) }
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn sibling(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+    use tempfile::{TempDir, tempdir};
+
+    fn new_file() -> (TempDir, PathBuf, StateFile) {
+        let folder = tempdir().unwrap();
+        let path = folder.path().join("state");
+        let file = StateFile::open(&path, None).unwrap();
+        (folder, path, file)
+    }
+
+    fn batches(file: &StateFile) -> Vec<String> {
+        file.read().unwrap().iter().map(|records| String::from_utf8_lossy(records).into()).collect()
+    }
+
+    #[test]
+    fn a_snapshot_replaces_the_batches_before_it() {
+        let (_folder, path, mut file) = new_file();
+        file.append(b"one");
+        file.append(b"two");
+        assert_eq!(batches(&file), ["one", "two"]);
+        file.replace(b"both");
+        file.append(b"three");
+        assert_eq!(batches(&file), ["both", "three"]);
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        file.replace(b"");
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn a_torn_or_damaged_batch_ends_the_file() {
+        let (_folder, path, mut file) = new_file();
+        file.append(b"one");
+        let intact = fs::read(&path).unwrap().len();
+        file.append(b"two");
+        let whole = fs::read(&path).unwrap();
+        for at in intact..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 0x80;
+            for bytes in [&whole[..at], &damaged] {
+                fs::write(&path, bytes).unwrap();
+                assert_eq!(batches(&file), ["one"]);
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_file_of_another_kind_is_an_error() {
+        let (_folder, path, mut file) = new_file();
+        file.append(b"one");
+        let mut other_version = fs::read(&path).unwrap();
+        other_version[MAGIC.len()] += 1;
+        for bytes in [&other_version[..], MAGIC, &[0; 100], b""] {
+            fs::write(&path, bytes).unwrap();
+            assert_eq!(batches(&file), [""; 0]);
+        }
+        fs::write(&path, "root:x:0:0").unwrap();
+        assert!(file.read().is_err());
+    }
+
+    #[test]
+    fn a_reboot_is_noticed() {
+        let (_folder, _, mut file) = new_file();
+        for (written, read, is_same) in [(1, 1, true), (1, 2, false), (0, 0, false)] {
+            file.boot = written;
+            file.replace(b"one");
+            file.boot = read;
+            assert_eq!(file.read().unwrap().is_same_boot, is_same);
+        }
+    }
+
+    #[test]
+    fn links_are_never_followed() {
+        let (folder, path, mut file) = new_file();
+        let target = folder.path().join("target");
+        fs::write(&target, "").unwrap();
+        for name in ["state", "state.new", "other.lock"] {
+            symlink(&target, folder.path().join(name)).unwrap();
+        }
+        assert!(file.read().is_err());
+        assert!(StateFile::open(&folder.path().join("other"), None).is_err());
+        file.append(b"one");
+        assert!(!path.is_symlink() && fs::read(&target).unwrap().is_empty());
+    }
+
+    #[test]
+    fn only_a_successor_can_share_the_lock() {
+        let (_folder, path, file) = new_file();
+        let (_other_folder, _, other) = new_file();
+        assert!(StateFile::open(&path, None).is_err());
+        assert!(StateFile::open(&path, other.share_lock().ok()).is_err());
+        let successor = StateFile::open(&path, file.share_lock().ok()).unwrap();
+        drop(file);
+        assert!(successor.is_inherited && StateFile::open(&path, None).is_err());
+    }
+
+    #[test]
+    fn the_file_is_bounded_and_recovers_with_a_snapshot() {
+        let (_folder, _, mut file) = new_file();
+        file.append(b"one");
+        file.log.as_mut().unwrap().1 = FILE_BYTES_MAX - BATCH_HEAD_BYTES as u64 - 1;
+        file.append(b"22");
+        file.append(b"1");
+        assert_eq!((file.health.errors(), file.health.is_complete()), (1, false));
+        file.replace(b"all");
+        assert!(file.health.is_complete() && batches(&file) == ["all"]);
+    }
+}
