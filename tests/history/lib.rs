@@ -6,6 +6,7 @@
 
 mod append;
 mod counter;
+mod failover;
 mod final_read;
 mod findings;
 mod incarnation;
@@ -15,6 +16,7 @@ mod register;
 mod running_max;
 
 pub use append::piece_text;
+pub use failover::Disruption;
 pub use findings::{Checked, Finding, Findings};
 pub use operation::{Command, Done, Flush, Form, Observed, Operation};
 
@@ -29,6 +31,8 @@ pub struct KeyHistory<'a> {
     pub operations: &'a [Operation],
     /// All flushes of the run.
     pub flushes: &'a [Flush],
+    /// The faults after which a write may have a second version.
+    pub disruptions: &'a [Disruption],
     /// Whether every request must have been executed, even one without a reply.
     pub is_fault_free: bool,
     /// From this time on, the cluster had settled and clients only read.
@@ -39,10 +43,11 @@ impl KeyHistory<'_> {
     /// Finds all results that break a guarantee.
     #[must_use]
     pub fn check(self) -> Findings {
-        let Self { kind, retention, operations, flushes, is_fault_free, settled_from } = self;
+        let Self { kind, retention, operations, flushes, disruptions, is_fault_free, settled_from } =
+            self;
         let mut findings = match (kind, retention) {
             (KeyKind::Register, _) => {
-                register::check(operations, flushes, is_fault_free, retention)
+                register::check(operations, flushes, disruptions, is_fault_free, retention)
             }
             (KeyKind::Counter, Retention::Kept) => {
                 counter::check(operations, flushes, is_fault_free)

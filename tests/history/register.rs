@@ -1,7 +1,8 @@
 //! Checks the reads of one key, where each write wrote a unique value.
 
+use crate::failover::may_be_undone;
 use crate::running_max::RunningMax;
-use crate::{Command, Finding, Findings, Flush, Form, Observed, Operation, Retention};
+use crate::{Command, Disruption, Finding, Findings, Flush, Form, Observed, Operation, Retention};
 use std::collections::BTreeMap;
 
 /// The value that an operation writes.
@@ -79,10 +80,11 @@ struct Register<'a> {
 pub(crate) fn check(
     all: &[Operation],
     flushes: &[Flush],
+    disruptions: &[Disruption],
     is_fault_free: bool,
     retention: Retention,
 ) -> Findings {
-    let mut register = Register::new(all, flushes, is_fault_free, retention);
+    let mut register = Register::new(all, flushes, disruptions, is_fault_free, retention);
     for operation in all {
         register.check_value(operation, flushes);
         register.check_version(operation);
@@ -98,6 +100,7 @@ impl<'a> Register<'a> {
     fn new(
         all: &'a [Operation],
         flushes: &[Flush],
+        disruptions: &[Disruption],
         is_fault_free: bool,
         retention: Retention,
     ) -> Self {
@@ -142,7 +145,7 @@ impl<'a> Register<'a> {
             findings: Findings::default(),
         };
         register.write_starts.sort_unstable();
-        register.learn_versions(is_fault_free);
+        register.learn_versions(disruptions);
         let version = |write: &&'a Operation| register.versions.get(&value(write)?).copied();
         let known =
             || writes().filter(is_acknowledged).filter_map(|write| Some((version(&write)?, write)));
@@ -157,8 +160,9 @@ impl<'a> Register<'a> {
         register
     }
 
-    /// Learns the versions of all values. Each version has one value, and each value one version.
-    fn learn_versions(&mut self, is_fault_free: bool) {
+    /// Learns the versions of all values. Each version has one value, and each value one version, apart
+    /// from those that a [failover](crate::failover) has undone.
+    fn learn_versions(&mut self, disruptions: &[Disruption]) {
         for operation in self.all {
             let Some(version) = operation.version() else { continue };
             let text = match (operation.observed(), value(operation)) {
@@ -166,11 +170,9 @@ impl<'a> Register<'a> {
                 (Some(Observed::Value(text)), _) => text.clone(),
                 _ => continue,
             };
-            // A failover may undo a pending write that somebody has read, and then it gets a new version.
-            let is_redone = |write: &&Operation| {
-                operation.began < write.ended && write.version().is_some_and(|last| version < last)
-            };
-            if !is_fault_free && self.writes.get(&text).is_some_and(is_redone) {
+            let is_undone =
+                |write: &&Operation| may_be_undone(write, operation, self.all, disruptions);
+            if self.writes.get(&text).is_some_and(is_undone) {
                 continue;
             }
             let known = self.versions.entry(text.clone()).or_insert(version);

@@ -57,6 +57,8 @@ pub fn check(source: impl BufRead + Seek) -> io::Result<Report> {
             retention: index.retention,
             operations: &operations,
             flushes: &[],
+            // The log lacks the versions of writes, without which no second version is accepted.
+            disruptions: &[],
             is_fault_free: false,
             settled_from: index.settled_from,
         };

@@ -5,8 +5,8 @@ use crate::harness::conditions::Conditions;
 use crate::harness::requests::{Request, RequestResult, parse_batch};
 use crate::harness::run::Plan;
 use ringcached_history::{
-    Checked, Command, Done, Finding, Flush, Form, KeyHistory, KeyKind, Observed, Operation,
-    Retention,
+    Checked, Command, Disruption, Done, Finding, Flush, Form, KeyHistory, KeyKind, Observed,
+    Operation, Retention,
 };
 use ringcached_protocol::item::FLUSH_AHEAD_MS;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,6 +55,7 @@ pub(crate) struct History {
     flushes: Vec<Flush>,
     /// Delayed flushes: when they are certainly done, and their index in `flushes`.
     delayed_flushes: Vec<(u64, usize)>,
+    disruptions: Vec<Disruption>,
     /// The newest version that any client saw of each key.
     pub(crate) tokens: BTreeMap<String, u64>,
     operations: u64,
@@ -104,6 +105,27 @@ impl History {
     pub(crate) fn begin(&mut self, client: usize, requests: Vec<Request>, began_ms: u64) -> Batch {
         let began = self.tick();
         Batch { client, number: began, began, began_ms, requests, hidden: BTreeSet::new() }
+    }
+
+    /// Records that a node has been killed or begins to stall, while keys have up to this many owners.
+    pub(crate) fn record_outage(&mut self, owners: usize) {
+        let at = self.tick();
+        self.disruptions.push(Disruption::Outage { at, has_several_replicas: owners > 2 });
+    }
+
+    pub(crate) fn begin_partition(&mut self) {
+        let began = self.tick();
+        self.disruptions.push(Disruption::Partition { began, ended: u64::MAX });
+    }
+
+    /// Records that all links work, and that the cluster has settled.
+    pub(crate) fn end_partition(&mut self) {
+        let now = self.tick();
+        for disruption in &mut self.disruptions {
+            if let Disruption::Partition { ended, .. } = disruption {
+                *ended = now.min(*ended);
+            }
+        }
     }
 
     /// Records that the cluster has settled, and that only reads follow.
@@ -265,6 +287,7 @@ impl History {
                 retention,
                 operations,
                 flushes: &self.flushes,
+                disruptions: &self.disruptions,
                 is_fault_free,
                 settled_from: self.settled_from,
             };

@@ -51,6 +51,38 @@ impl Script {
         self.ask(Command::Get { token: false }, "END")
     }
 
+    fn gets(self, value: u64, version: u64) -> Self {
+        let reply = format!("VALUE {} 0 1 {version}\r\n{value}\r\nEND", self.key);
+        self.ask(Command::Get { token: true }, &reply)
+    }
+
+    /// A `set` of 1 that is in flight during `meanwhile`, and is then acknowledged with version 20.
+    fn slow_set(mut self, meanwhile: impl FnOnce(Self) -> Self) -> Self {
+        let keys = vec![self.key.to_owned()];
+        let command = Command::Set { value: 1 };
+        let request = Request { command, keys, form: Form::Meta, ttl: 0, number: 0 };
+        let batch = self.history.begin(1, vec![request], self.now_ms);
+        self = meanwhile(self);
+        let reply = BatchResult::Answer(format!("HD c20 k{}\r\n", self.key));
+        self.history.end(batch, &reply, 0, self.now_ms);
+        self
+    }
+
+    fn outage(mut self, owners: usize) -> Self {
+        self.history.record_outage(owners);
+        self
+    }
+
+    fn cut(mut self) -> Self {
+        self.history.begin_partition();
+        self
+    }
+
+    fn heal(mut self) -> Self {
+        self.history.end_partition();
+        self
+    }
+
     fn settle(mut self) -> Self {
         self.history.begin_final_reads();
         self
@@ -137,4 +169,38 @@ fn after_a_partition_only_final_reads_must_be_fresh() {
 fn writes_at_almost_the_same_time_may_win_in_either_order() {
     let script = Script { pause_ms: 10, ..full("key-0") };
     assert_eq!(script.set(1).set(2).settle().hit("1").problems_despite_partition(), "");
+}
+
+const TWO_VERSIONS: &str = "1 is 10, 20 is 1";
+
+#[test]
+fn a_write_that_a_failover_has_undone_gets_a_second_version() {
+    let problems = |meanwhile: fn(Script) -> Script| full("key-0").slow_set(meanwhile).problems();
+    assert_eq!(problems(|script| script.gets(1, 10).outage(2)), "");
+    assert_eq!(problems(|script| script.gets(1, 10).outage(2).set(2)), "");
+    assert_eq!(problems(|script| script.outage(3).gets(1, 10)), "");
+    assert_eq!(problems(|script| script.cut().gets(1, 10).set(2).heal()), "");
+}
+
+#[test]
+fn a_set_must_not_be_executed_twice_because_of_a_fault_at_another_time() {
+    let twice = |script: Script| script.slow_set(|script| script.gets(1, 10));
+    for script in [
+        twice(full("key-0").outage(3)),
+        twice(full("key-0")).outage(3),
+        twice(full("key-0").cut().heal()),
+        twice(full("key-0")).cut(),
+    ] {
+        assert!(script.problems().contains(TWO_VERSIONS), "{:?}", script.history);
+    }
+}
+
+#[test]
+fn a_set_must_not_be_executed_again_if_the_next_primary_had_it() {
+    let problems = |meanwhile: fn(Script) -> Script| full("key-0").slow_set(meanwhile).problems();
+    // The only replica has answered the read.
+    assert!(problems(|script| script.outage(2).gets(1, 10)).contains(TWO_VERSIONS));
+    // All owners have acknowledged a later write.
+    assert!(problems(|script| script.gets(1, 10).set(2).outage(3)).contains(TWO_VERSIONS));
+    assert!(problems(|script| script.gets(1, 10).set(2).cut()).contains(TWO_VERSIONS));
 }

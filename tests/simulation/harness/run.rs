@@ -114,6 +114,8 @@ struct Run<'a> {
     workload: Workload,
     cold_keys: ColdKeys,
     filler: Filler,
+    /// Whether links have been cut, and the cluster has not settled since.
+    is_split: bool,
 }
 
 impl<'a> Run<'a> {
@@ -131,6 +133,7 @@ impl<'a> Run<'a> {
             workload: Workload::new(plan.conditions, flushes, delayed_flushes),
             cold_keys: ColdKeys::default(),
             filler: Filler::new(),
+            is_split: false,
         }
     }
 
@@ -164,7 +167,7 @@ impl<'a> Run<'a> {
         let mut is_extended = false;
         loop {
             self.world.step();
-            fault.step(&mut self.world);
+            self.step_fault(&mut fault);
             let now_ms = self.world.now_ms();
             self.history.complete_due_flushes(now_ms);
             let is_time_up = now_ms >= started + work_ms;
@@ -209,6 +212,24 @@ impl<'a> Run<'a> {
             }
             let is_late = now_ms >= started + SETTLE_TIMEOUT_MS;
             assert!(!is_late, "seed {}: a request never finishes", self.seed);
+        }
+    }
+
+    /// Lets the fault act, and tells the history if that may undo writes in flight.
+    fn step_fault(&mut self, fault: &mut Fault) {
+        let world = &mut self.world;
+        let running = |world: &World| (0..world.nodes.len()).filter(|&n| world.is_up(n)).count();
+        let was_running = running(world);
+        fault.step(world);
+        if running(world) < was_running {
+            self.history.record_outage(owners_max(world));
+        }
+        if !self.is_split && !world.cuts.is_empty() {
+            self.is_split = true;
+            self.history.begin_partition();
+        } else if self.is_split && world.cuts.is_empty() && world.is_settled() {
+            self.is_split = false;
+            self.history.end_partition();
         }
     }
 
@@ -279,6 +300,13 @@ impl<'a> Run<'a> {
             self.history.impossible.push("only full nodes evict, and they must".to_owned());
         }
     }
+}
+
+/// The most nodes that get the writes of a key. During a ring change, both its old and its new owners do.
+fn owners_max(world: &World) -> usize {
+    let views = world.nodes.iter().flat_map(|node| &node.up).map(|up| up.parts.view.load());
+    let owners = views.map(|view| view.copies_per_key() * (1 + usize::from(view.is_changing())));
+    owners.max().unwrap_or_default()
 }
 
 fn encode(requests: &[Request]) -> String {
