@@ -23,12 +23,17 @@ pub(super) struct Ledger {
     common_view: ClusterView,
     /// The changes that have failed, and whose keys have yet to be removed.
     debts: BTreeMap<usize, Debt>,
+    /// For each key whose removal has to spare a rival's value, the nodes that have got that value since
+    /// they started. A key stays here for as long as its removal may still be executed somewhere.
+    rival_holders: BTreeMap<usize, BTreeSet<usize>>,
 }
 
 struct Debt {
     /// The last node that was seen to owe the removal.
     node: usize,
     since_ms: u64,
+    /// Whether the error leaves open if the write was executed.
+    is_unacknowledged: bool,
     rival: Rival,
 }
 
@@ -43,9 +48,8 @@ enum Rival {
 
 struct Entry {
     key: String,
+    old_version: Option<Version>,
     is_changed: bool,
-    /// The owners in service that got its new value.
-    holders: Vec<usize>,
     may_miss: bool,
     /// If it was changed during a partition, the nodes on that side that have kept their memory since.
     /// Once there are none, the old value may return.
@@ -70,9 +74,11 @@ impl Ledger {
         }
         assert_eq!(ask(world, &mut Client::new(0), &sets), "");
         let entry = |key: String| Entry {
+            old_version: (0..world.nodes.len())
+                .filter_map(|node| version_at(world, node, &key))
+                .max(),
             key,
             is_changed: false,
-            holders: Vec::new(),
             may_miss: world.conditions.is_full(),
             side: None,
         };
@@ -81,6 +87,7 @@ impl Ledger {
             changes: 0,
             common_view: view_of(world, 0),
             debts: BTreeMap::new(),
+            rival_holders: BTreeMap::new(),
         }
     }
 
@@ -109,7 +116,12 @@ impl Ledger {
     ) {
         let BatchResult::Answer(answer) = result else { return };
         if answer == "HD\r\n" || answer == "NF\r\n" {
-            return self.record_change(number, is_split.then(|| side_of(world, node)), world);
+            return self.record_change(
+                number,
+                "new",
+                is_split.then(|| side_of(world, node)),
+                world,
+            );
         }
         let key = &self.keys[number].key;
         world.trace(&format!("{key} has failed on node-{node}: {}", answer.trim_end()));
@@ -121,7 +133,11 @@ impl Ledger {
         if has_overflowed && !world.owes_removal(node, key) {
             return;
         }
-        self.debts.insert(number, Debt { node, since_ms: world.now_ms(), rival: Rival::None });
+        let is_unacknowledged = answer.contains("not acknowledged");
+        self.debts.insert(
+            number,
+            Debt { node, since_ms: world.now_ms(), is_unacknowledged, rival: Rival::None },
+        );
         if world.accepts_clients(node) && world.owes_removal(node, key) {
             let read = Client::new(node).begin(world, &format!("mg {key} v\r\n"));
             let is_held =
@@ -139,7 +155,7 @@ impl Ledger {
             self.debts.iter_mut().find(|(_, debt)| debt.rival == Rival::None && is_due(debt))?;
         debt.rival = Rival::Other;
         let key = &self.keys[number].key;
-        let request = if rival_stores(number) { "3\r\nnew" } else { "1 MA\r\n+" };
+        let request = if rival_stores(number) { "5\r\nrival" } else { "1 MA\r\n+" };
         Some((number, format!("ms {key} {request}\r\n")))
     }
 
@@ -155,9 +171,11 @@ impl Ledger {
             Some(debt) if is_stored && rival_stores(number) => {
                 debt.rival = Rival::Stored;
                 // The failed write may have been executed, and a key that two sides have written misses.
-                let is_apart = side.as_ref().is_some_and(|side| !side.contains(&debt.node));
-                self.record_change(number, side, world);
-                self.keys[number].may_miss |= is_apart;
+                let is_written_apart = debt.is_unacknowledged
+                    && side.as_ref().is_some_and(|side| !side.contains(&debt.node));
+                self.record_change(number, "rival", side, world);
+                self.keys[number].may_miss |= is_written_apart;
+                self.rival_holders.insert(number, BTreeSet::new());
             }
             // On another side, it may have appended to the old value after the removal.
             None if !rival_stores(number) && side.is_some() => self.keys[number].is_changed = false,
@@ -167,21 +185,12 @@ impl Ledger {
 
     /// Follows the pending removals from node to node, until they have been carried out.
     pub(super) fn follow_debts(&mut self, is_split: bool, world: &World) {
+        self.follow_rivals(is_split, world);
         self.debts.retain(|&number, debt| {
             let entry = &mut self.keys[number];
             let owes = |&node: &usize| world.owes_removal(node, &entry.key);
-            // A side without the new value cannot know the order.
-            let sees_rival = |side: &BTreeSet<usize>| {
-                world.cuts.is_empty() && entry.holders.iter().all(|node| side.contains(node))
-            };
             if let Some(node) = [debt.node].into_iter().chain(0..world.nodes.len()).find(owes) {
                 debt.node = node;
-                // The sides may have met again by the time that the removal is acknowledged.
-                let is_removed = |&holder: &usize| !has_new_value(world, holder, &entry.key);
-                entry.may_miss |= is_split
-                    && debt.rival == Rival::Stored
-                    && entry.holders.iter().all(is_removed)
-                    && !sees_rival(&side_of(world, node));
                 return true;
             }
             if world.nodes[debt.node].up.is_none() {
@@ -189,21 +198,53 @@ impl Ledger {
             }
             let side = is_split.then(|| side_of(world, debt.node));
             world.trace(&format!("{} has been removed on {side:?}", entry.key));
-            if debt.rival != Rival::Stored || !side.as_ref().is_none_or(sees_rival) {
+            if debt.rival != Rival::Stored {
                 entry.may_miss = true;
                 entry.is_changed = true;
                 entry.side = side;
+            } else if let Some((known_to, side)) = entry.side.as_mut().zip(side) {
+                known_to.extend(side);
             }
             false
         });
     }
 
-    fn record_change(&mut self, number: usize, side: Option<BTreeSet<usize>>, world: &World) {
+    /// Allows a rival's value to miss once another side of a partition has executed the failed write or its
+    /// removal. That side cannot know the order, because the value has never reached it.
+    ///
+    /// What becomes of the value plays no part. So a node that has had it and removes it is never excused.
+    fn follow_rivals(&mut self, is_split: bool, world: &World) {
+        self.rival_holders.retain(|number, holders| {
+            let entry = &mut self.keys[*number];
+            let nodes = || 0..world.nodes.len();
+            holders.retain(|&node| world.nodes[node].up.is_some());
+            holders.extend(nodes().filter(|&node| has_value(world, node, &entry.key, "rival")));
+            let has_written_apart = |node: usize| {
+                !holders.contains(&node)
+                    && version_at(world, node, &entry.key) > entry.old_version
+                    && holders.iter().any(|&holder| is_apart(world, node, holder))
+            };
+            if is_split && nodes().any(has_written_apart) {
+                world.trace(&format!("{} has been written apart from {holders:?}", entry.key));
+                entry.may_miss = true;
+            }
+            // An attempt that a cut link has held back may arrive after a later one has succeeded.
+            !entry.may_miss && (is_split || self.debts.contains_key(number))
+        });
+    }
+
+    fn record_change(
+        &mut self,
+        number: usize,
+        value: &str,
+        side: Option<BTreeSet<usize>>,
+        world: &World,
+    ) {
         let entry = &mut self.keys[number];
         let has_it = |&node: &usize| {
             side_of(world, node).contains(&node)
                 && is_owner_in_own_view(world, node, &entry.key)
-                && has_new_value(world, node, &entry.key)
+                && has_value(world, node, &entry.key, value)
         };
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
@@ -213,7 +254,6 @@ impl Ledger {
             holders.iter().map(|&node| version_at(world, node, &entry.key)).collect();
         let is_written_twice = side.is_some() && versions.len() > 1;
         entry.may_miss = world.conditions.is_full() || holders.is_empty() || is_written_twice;
-        entry.holders = holders;
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
         entry.side = side;
@@ -284,7 +324,7 @@ impl Ledger {
                         _ = audit.lost.insert(entry.key.clone());
                     }
                     _ => assert!(
-                        ["old", "new", "ttl", "EN"].contains(&value.trim_end_matches('+')),
+                        ["old", "new", "ttl", "rival", "EN"].contains(&value.trim_end_matches('+')),
                         "{}: {value}",
                         entry.key
                     ),
@@ -304,6 +344,11 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
     (0..world.nodes.len())
         .filter(|&other| world.is_up(other) && !world.is_cut(node, other) && serves(other))
         .collect()
+}
+
+/// Whether a node is cut off from another, or still serves without it although that one is running.
+fn is_apart(world: &World, node: usize, other: usize) -> bool {
+    world.is_cut(node, other) || world.is_up(other) && !side_of(world, node).contains(&other)
 }
 
 /// Whether the rival for this key stores a new value. The others append to the old one.
@@ -329,8 +374,8 @@ fn is_owner_in_own_view(world: &World, node: usize, key: &str) -> bool {
     owners_in(&view, key, world).contains(&node)
 }
 
-fn has_new_value(world: &World, node: usize, key: &str) -> bool {
-    value_at(world, node, key).is_some_and(|value| value == b"new")
+fn has_value(world: &World, node: usize, key: &str, value: &str) -> bool {
+    value_at(world, node, key).is_some_and(|stored| stored == value.as_bytes())
 }
 
 /// What each node has of a key.
@@ -351,4 +396,95 @@ fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
     let key =
         HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
     parts.store.peek(key, parts.clock.now(), |item| up.value_of(item))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::run::{Plan, advance, wait_until_settled};
+    use ringcached_wire::WriteId;
+
+    const KEY: &str = "changed-0";
+
+    /// A cluster in which a rival has stored a value, although the key's removal is pending.
+    struct Scene {
+        world: World,
+        ledger: Ledger,
+        /// The two owners of the key.
+        owners: Vec<usize>,
+        /// The two other nodes.
+        others: Vec<usize>,
+    }
+
+    impl Scene {
+        fn new() -> Self {
+            let mut world = World::new(0, &Plan { nodes: 4, ..Plan::DEFAULT });
+            wait_until_settled(&mut world, 0, "at the start");
+            let mut ledger = Ledger::create(&mut world);
+            let owners = owners_in(&ledger.common_view, KEY, &world);
+            let others: Vec<usize> = (0..4).filter(|node| !owners.contains(node)).collect();
+            let (number, _) = ledger.begin_change().unwrap();
+            let error = BatchResult::Answer("SERVER_ERROR key temporarily unavailable\r\n".into());
+            ledger.end_change(number, &error, others[0], false, &mut world);
+            advance(&mut world, 3 * REMOVAL_MARGIN_MS);
+            let (number, request) = ledger.begin_rival(&world).unwrap();
+            let answer = ask(&mut world, &mut Client::new(owners[0]), &request);
+            ledger.end_rival(number, &BatchResult::Answer(answer), None, &world);
+            Self { world, ledger, owners, others }
+        }
+
+        /// Has a node carry out a removal that doesn't spare the value, and lets the network heal.
+        fn remove_through(&mut self, node: usize) {
+            let parts = self.world.nodes[node].up.as_ref().unwrap().parts.clone();
+            let seed = parts.view.load().read_table().seed();
+            let key = HashedKey::new(seed, Key::new(KEY.as_bytes()).unwrap());
+            parts.removals.add(key, WriteId(1), parts.clock.now());
+            while self.world.owes_removal(node, KEY) {
+                self.step();
+            }
+            self.world.heal();
+            while !self.world.is_settled() {
+                self.step();
+            }
+            advance(&mut self.world, 500);
+            assert_eq!(
+                ask(&mut self.world, &mut Client::new(0), &format!("mg {KEY}\r\n")),
+                "EN\r\n"
+            );
+        }
+
+        fn step(&mut self) {
+            self.ledger.follow_debts(true, &self.world);
+            self.world.step();
+            self.ledger.follow_debts(true, &self.world);
+        }
+
+        fn is_lost(&mut self) -> bool {
+            self.ledger.audit(&mut self.world).lost.contains(KEY)
+        }
+    }
+
+    #[test]
+    fn a_cut_link_between_other_nodes_does_not_excuse_a_removal() {
+        let mut scene = Scene::new();
+        scene.world.cut(scene.others[0], scene.others[1]);
+        scene.remove_through(scene.others[0]);
+        assert!(scene.is_lost());
+    }
+
+    #[test]
+    fn a_side_that_has_the_newer_value_must_not_remove_it() {
+        let mut scene = Scene::new();
+        scene.world.partition(|node| node == scene.owners[1]);
+        scene.remove_through(scene.others[0]);
+        assert!(scene.is_lost());
+    }
+
+    #[test]
+    fn a_side_that_never_had_the_newer_value_may_remove_it() {
+        let mut scene = Scene::new();
+        scene.world.partition(|node| node == scene.others[0]);
+        scene.remove_through(scene.others[0]);
+        assert!(!scene.is_lost());
+    }
 }
