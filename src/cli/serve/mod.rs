@@ -84,12 +84,7 @@ pub(crate) fn run(
     allocator::map_large_blocks();
     let ServePlan { mut config, admin, no_peers, secret_file, warnings, remarks } =
         ServePlan::new(args)?;
-    let unlimited = process::allow_connections(&mut config.settings.connections_max);
-    let settings = &mut config.settings;
-    settings.proxy_connections_max = process::allow_further_connections(
-        settings.connections_max,
-        settings.proxy_connections_max,
-    );
+    let unlimited = process::allow_node_connections(&mut config.settings);
     if let Some(user) = &args.user {
         process::become_user(user)?;
     }

@@ -3,6 +3,7 @@
 
 use ringcached_admin::ADMIN_CONNECTIONS_MAX;
 use ringcached_links::LIVENESS_UNPROVEN_MAX;
+use ringcached_node::Settings;
 use ringcached_os::{is_running, raise_open_files_limit};
 use ringcached_terminal::CliError;
 use rustix::process::{Resource, Rlimit, getrlimit, getuid, setrlimit};
@@ -76,12 +77,16 @@ pub(crate) fn allow_connections(connections: &mut usize) -> Result<(), String> {
     ))
 }
 
-/// Raises the limit of open files for `wanted` connections beyond those that are `allowed` already, and returns
-/// how many fit. It is no reason for a warning if they don't, because proxies then share `-c` with the clients.
-pub(super) fn allow_further_connections(allowed: usize, wanted: usize) -> usize {
-    let taken = allowed as u64 + DESCRIPTORS_OWN;
-    let raised = raise_open_files_limit(taken.saturating_add(wanted as u64));
-    raised.map_or_else(|files| files.saturating_sub(taken) as usize, |()| wanted)
+/// Like [`allow_connections`], and gives the proxies of a node the files that its clients leave. Too few are no
+/// reason for a warning, because proxies then share `-c` with the clients.
+pub(super) fn allow_node_connections(settings: &mut Settings) -> Result<(), String> {
+    let allowed = allow_connections(&mut settings.connections_max);
+    let taken = settings.connections_max as u64 + DESCRIPTORS_OWN;
+    let wanted = taken.saturating_add(settings.proxy_connections_max as u64);
+    if let Err(files) = raise_open_files_limit(wanted) {
+        settings.proxy_connections_max = files.saturating_sub(taken) as usize;
+    }
+    allowed
 }
 
 /// The node's own reserve is generous, so clients get half of a very low limit.

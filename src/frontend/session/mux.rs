@@ -303,19 +303,10 @@ impl MuxSession {
         if request.reads() == item.write.is_some() || !item.op.value().is_empty() {
             return refuse_frame(client);
         }
-        if let Some(gate) = gate {
-            if !gate.is_logged_in() {
-                return Step::Close(0);
-            }
-            if !gate.admits(client, &request, format_of(&item), out) {
-                return skip;
-            }
-            // The request then passes as a plain read, whose rights the user has.
-            if gate.must_yield_recache()
-                && let Op::Get(get) = &mut item.op
-            {
-                get.recache = None;
-            }
+        if let Some(refusal) =
+            gate.and_then(|gate| check_item(client, gate, &request, &mut item, skip, out))
+        {
+            return refusal;
         }
         if is_too_large {
             client.accounting().record_failure(&request, Dialect::Classic, Failure::TooLarge);
@@ -449,6 +440,31 @@ fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]
     request.wanted.value_bytes_max =
         if item.write.is_none() { NonZeroU32::new(item.room_bytes) } else { None };
     request
+}
+
+/// Returns the step after a request that the gate refuses. `skip` is the one that leaves out its frame.
+#[inline]
+fn check_item(
+    client: ClientContext<'_>,
+    gate: &Gate,
+    request: &Request<'_>,
+    item: &mut MuxItem<'_>,
+    skip: Step,
+    out: &mut Output,
+) -> Option<Step> {
+    if !gate.is_logged_in() {
+        return Some(Step::Close(0));
+    }
+    if !gate.admits(client, request, format_of(item), out) {
+        return Some(skip);
+    }
+    // The request then passes as a plain read, whose rights the user has.
+    if gate.must_yield_recache()
+        && let Op::Get(get) = &mut item.op
+    {
+        get.recache = None;
+    }
+    None
 }
 
 /// The user of a client that may not write every key, or else the listener that limits it.

@@ -77,7 +77,7 @@ impl<'a> ReplyFormat<'a> {
     pub fn render_postponed(&self, value_len: usize, out: &mut Vec<u8>) {
         match self {
             Self::Mux(format) => {
-                format.write(MuxResult::Postponed { value_len: value_len as u32 }, out)
+                format.write(MuxResult::Postponed { value_len: value_len as u32 }, out);
             }
             _ => self.render_failure(Failure::NoMemory, out),
         }

@@ -245,18 +245,16 @@ impl<'a> Executor<'a> {
                 };
                 let mode = if get.unseen { ReadMode::Uncounted } else { ReadMode::Counted };
                 let fill = |item: &mut StoredItem<'_>| self.fill(role, request, item);
-                let is_hit = self
-                    .store()
-                    .read_filling(
-                        request.key,
-                        self.now(),
-                        mode,
-                        fill,
-                        answer,
-                        Result::<(), NotExecuted>::is_ok,
-                    )?
-                    .transpose()?
-                    .is_some();
+                let counts = Result::<(), NotExecuted>::is_ok;
+                let found = self.store().read_filling(
+                    request.key,
+                    self.now(),
+                    mode,
+                    fill,
+                    answer,
+                    counts,
+                )?;
+                let is_hit = found.transpose()?.is_some();
                 if !get.unseen {
                     self.worker.sample(request.key, || SampledOp::Read);
                 }

@@ -38,11 +38,11 @@ fn restart(builder: &ProxyBuilder, address: SocketAddr) -> Proxy {
 }
 
 /// Kills the proxy five times, while four clients open a connection for each request, as Django does. A refused
-/// connection panics. `send` returns whether it has got a reply.
+/// connection panics. `exchange` returns whether it has got a reply.
 fn crash_under_load(
     packaged: &Packaged,
     mut proxy: Proxy,
-    send: impl Fn(Connection, usize) -> bool + Sync,
+    exchange: impl Fn(Connection, usize) -> bool + Sync,
 ) -> Proxy {
     const CLIENTS: usize = 4;
     const CRASHES: usize = 5;
@@ -52,7 +52,7 @@ fn crash_under_load(
         let client = || {
             while !is_over.load(Relaxed) {
                 let has_reply =
-                    send(Connection::open(packaged.address), sent.fetch_add(1, Relaxed));
+                    exchange(Connection::open(packaged.address), sent.fetch_add(1, Relaxed));
                 answered.fetch_add(has_reply.into(), Relaxed);
             }
         };
