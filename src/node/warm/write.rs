@@ -79,15 +79,7 @@ pub(super) fn write(
                 && !is_unwritten(store, found)
                 && let Some(found) = exporter.export(slot, found).whole()
             {
-                let mut meta = found.meta();
-                // An item that has just expired is only kept for its version, as a tombstone is.
-                let is_gone = found.is_tombstone() || meta.expiry.has_passed(now);
-                meta.expiry = meta.expiry.by_other_clock(now, by_wall);
-                outcome = if is_gone {
-                    writing.tombstone(key, meta)
-                } else {
-                    writing.item(key, meta, found)
-                };
+                outcome = writing.record(key, found, now, by_wall);
             }
         });
         outcome?;
@@ -149,6 +141,21 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.written.bytes += bytes.len() as u64;
         self.to.write_all(bytes)
+    }
+
+    /// Writes an item or a tombstone, with its expiry by the wall clock.
+    fn record(
+        &mut self,
+        key: Key<'_>,
+        found: &StoredItem<'_>,
+        now: Timestamp,
+        by_wall: Timestamp,
+    ) -> io::Result<()> {
+        let mut meta = found.meta();
+        // An item that has just expired is only kept for its version, as a tombstone is.
+        let is_gone = found.is_tombstone() || meta.expiry.has_passed(now);
+        meta.expiry = meta.expiry.by_other_clock(now, by_wall);
+        if is_gone { self.tombstone(key, meta) } else { self.item(key, meta, found) }
     }
 
     fn item(&mut self, key: Key<'_>, meta: Meta, found: &StoredItem<'_>) -> io::Result<()> {
