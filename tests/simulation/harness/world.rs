@@ -402,18 +402,7 @@ impl World {
         let disk = self
             .disks
             .map(|quality| NodeDisk::new(quality, layout.seed ^ info.node.0 ^ now.unix_ms()));
-        let config = StoreConfig {
-            memory: self.conditions.memory_bytes(number),
-            item_bytes_max: 1 << 20,
-            seed: layout.seed,
-            slot_bits: layout.slot_bits,
-            node: info.node.0,
-            evicts: true,
-            threads: 1 + self.workers,
-            flash: disk.as_ref().map(NodeDisk::tier),
-        };
-        let store = Store::new(&config, now);
-        store.set_namespaces(&self.options.namespaces.clone().into());
+        let store = self.empty_store(number, layout, disk.as_ref());
         snapshot.restore_into(&store, layout.seed, now);
         let saved_ring = snapshot.ring().as_ref().map_or(0, Ring::fingerprint);
         let info = NodeInfo { is_warm: store.stats().items > 0, saved_ring, ..info };
@@ -467,6 +456,22 @@ impl World {
             links: BTreeMap::new(),
         });
         self.process_effects(number);
+    }
+
+    fn empty_store(&self, number: usize, layout: Layout, disk: Option<&NodeDisk>) -> Store {
+        let config = StoreConfig {
+            memory: self.conditions.memory_bytes(number),
+            item_bytes_max: 1 << 20,
+            seed: layout.seed,
+            slot_bits: layout.slot_bits,
+            node: id(number).0,
+            evicts: true,
+            threads: 1 + self.workers,
+            flash: disk.map(NodeDisk::tier),
+        };
+        let store = Store::new(&config, self.now_at(number));
+        store.set_namespaces(&self.options.namespaces.clone().into());
+        store
     }
 
     fn has_one_node(&self) -> bool {
