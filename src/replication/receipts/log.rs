@@ -30,6 +30,10 @@ struct KeptReceipt {
 /// into a primary's share of one log, and a single batch has up to 1,024.
 const ENTRIES_MAX: usize = 4096;
 
+/// No primary gets more than it would in a cluster of two. Receipts don't count towards the memory limit,
+/// so a single node should not fill the room that is meant for its peers.
+const SHARE_MAX: usize = ENTRIES_MAX / 2;
+
 /// A node that has written nothing for this long gives up its share when a new one wants one.
 const IDLE_MS: u64 = 60_000;
 
@@ -55,9 +59,10 @@ impl ReceiptLog {
     #[inline]
     pub(super) fn add(&mut self, from: NodeId, worker: usize, receipt: EncodedReceipt) {
         let at = self.position(from).unwrap_or_else(|| self.add_queue(from, receipt));
-        if self.len < ENTRIES_MAX {
+        let share = self.queues[at].1.len();
+        if self.len < ENTRIES_MAX && share < SHARE_MAX {
             self.len += 1;
-        } else if self.queues[at].1.len() * self.queues.len() >= ENTRIES_MAX {
+        } else if share >= SHARE_MAX || share * self.queues.len() >= ENTRIES_MAX {
             self.queues[at].1.pop_front();
         } else {
             self.shorten_longest();
@@ -171,7 +176,7 @@ mod tests {
         add(&mut log, 2, 5, IDLE_MS - 1);
         assert_eq!(lengths(&log), [5, 5, 0]);
         add(&mut log, 3, 2 * ENTRIES_MAX, IDLE_MS);
-        assert_eq!(lengths(&log), [0, 5, ENTRIES_MAX - 5]);
+        assert_eq!(lengths(&log), [0, 5, SHARE_MAX]);
     }
 
     #[test]
