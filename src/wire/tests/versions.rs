@@ -64,7 +64,7 @@ fn the_variants_in_messages_never_change() {
     check(
         &request(&[4, 0, 0, 0, 0, 0, 0, 1, 0]),
         "attempt: ",
-        "First Retry Inquiry Removal Relayed",
+        "First Retry Inquiry Removal Relayed Undo",
     );
     check(
         &[1, 0, 1],
