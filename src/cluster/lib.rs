@@ -59,6 +59,6 @@ pub use rings::{
 };
 pub use roster::{Capability, Roster};
 pub use settings::ClusterSettings;
-pub use side::{MemberFacts, Side, SideMember};
+pub use side::{ClusterSide, MemberFacts, SideMember};
 pub use stop_impact::StopImpact;
 pub use view::ClusterView;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The nodes that a view lets serve, and those that writes go without.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Side {
+pub struct ClusterSide {
     members: Box<[SideMember]>,
     has_majority: bool,
     detection_time: Duration,
@@ -28,7 +28,7 @@ pub struct SideMember {
     pub client: Box<str>,
 }
 
-/// What is known of a node apart from the view.
+/// The facts about a node that the view does not have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberFacts {
     /// See [`SideMember::serves_since`].
@@ -37,7 +37,7 @@ pub struct MemberFacts {
     pub client: Box<str>,
 }
 
-impl Side {
+impl ClusterSide {
     /// The side of a view. It has a majority if more than half of the `electorate` serves, and also misses
     /// the `lost` nodes, which have left the ring but may still be running.
     #[must_use]

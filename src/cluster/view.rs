@@ -2,8 +2,8 @@
 
 use super::fallback::FallbackOwners;
 use super::{
-    AppliedRings, Capability, ClusterSettings, Members, NodeInfo, RingPhase, RingTables, Roster,
-    Side,
+    AppliedRings, Capability, ClusterSettings, ClusterSide, Members, NodeInfo, RingPhase,
+    RingTables, Roster,
 };
 use crate::placed_key::{OnRing, PlacedKey};
 use ringcached_ring::{KeyHash, NodeId, Owners, Ring, RingError, Table, ZoneId};
@@ -31,7 +31,7 @@ pub struct ClusterView {
     fallback: FallbackOwners,
     returning: Box<[u16]>,
     /// None until the controller has described it.
-    side: Option<Arc<Side>>,
+    side: Option<Arc<ClusterSide>>,
 }
 
 impl ClusterView {
@@ -162,7 +162,7 @@ impl ClusterView {
 
     /// Adds what proxies are told about this view.
     #[must_use]
-    pub fn with_side(mut self, side: Side) -> Self {
+    pub fn with_side(mut self, side: ClusterSide) -> Self {
         self.side = Some(Arc::new(side));
         self
     }
@@ -170,7 +170,7 @@ impl ClusterView {
     /// What proxies are told about this view. A node that has never had a peer has none.
     #[inline]
     #[must_use]
-    pub fn side(&self) -> Option<&Side> {
+    pub fn side(&self) -> Option<&ClusterSide> {
         self.side.as_deref()
     }
 

@@ -14,9 +14,9 @@ use lifecycle::{Join, Lifecycle, SyncedBy};
 use own_state::OwnState;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
-    AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterView, Member, MemberEvent,
-    MemberFacts, Members, Membership, NodeInfo, NodeState, Quorum, RingState, RingTables, Side,
-    choose_coordinator,
+    AppliedRings, Bootstrap, Capability, ClusterSettings, ClusterSide, ClusterView, Member,
+    MemberEvent, MemberFacts, Members, Membership, NodeInfo, NodeState, Quorum, RingState,
+    RingTables, choose_coordinator,
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Situation;
@@ -128,7 +128,7 @@ impl Knowledge {
         Ok(view.with_fallback(self.info(), self.members()))
     }
 
-    fn side_of(&self, view: &ClusterView) -> Side {
+    fn side_of(&self, view: &ClusterView) -> ClusterSide {
         let may_serve = |node| self.is_up(node) || self.lost.contains_key(&node);
         let electorate =
             self.rings().map_or_else(|| vec![self.me()], |rings| rings.electorate(may_serve));
@@ -140,7 +140,7 @@ impl Knowledge {
             });
             known.or_else(|| self.lost.get(&node).cloned()).unwrap_or_default()
         };
-        Side::new(view, &electorate, self.lost_nodes(), facts, self.detection_time)
+        ClusterSide::new(view, &electorate, self.lost_nodes(), facts, self.detection_time)
     }
 
     pub(crate) fn me(&self) -> NodeId {

@@ -10,7 +10,7 @@ use super::timing::BatchTimer;
 use super::waiting::WaitingBatch;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringcached_access::Gate;
-use ringcached_cluster::{ClusterView, MemberFacts, Side, SideMember};
+use ringcached_cluster::{ClusterSide, ClusterView, MemberFacts, SideMember};
 use ringcached_connections::{Next, Output, Pressure, Progress};
 use ringcached_protocol::item::{
     Delete, Failure, HashedKey, KEY_BYTES_MAX, Op, Request, Timestamp, Wanted,
@@ -177,7 +177,7 @@ impl MuxSession {
         let is_outdated = !router.is_up_to_date(client.now());
         router.view(|view| {
             let told = ToldView {
-                fingerprints: [view.fingerprint(), view.side().map_or(0, Side::fingerprint)],
+                fingerprints: [view.fingerprint(), view.side().map_or(0, ClusterSide::fingerprint)],
                 is_strict: view.settings().strict_quorum,
                 is_outdated,
             };
@@ -279,7 +279,9 @@ impl MuxSession {
             {
                 return refuse_frame(client);
             }
-            MuxRequest::Flush(flush) => return self.flush(batch, gate, flush, frame.head_len, out),
+            MuxRequest::Flush(flush) => {
+                return self.flush(batch, gate.as_deref(), flush, frame.head_len, out);
+            }
         };
         if !item.joins_previous {
             if batch.has_work_for_others() {
@@ -325,7 +327,7 @@ impl MuxSession {
     fn flush(
         &mut self,
         batch: &mut RequestBatch<'_>,
-        gate: Option<&mut Gate>,
+        gate: Option<&Gate>,
         flush: MuxFlush<'_>,
         used: usize,
         out: &mut Output,
@@ -336,7 +338,6 @@ impl MuxSession {
         out.append(&mut self.replies);
         let client = batch.client();
         let format = MuxFormat { number: flush.number, room_bytes: 0 };
-        let gate = gate.as_deref();
         if gate.is_some_and(|gate| !gate.is_logged_in()) {
             return Step::Close(0);
         }
@@ -408,7 +409,8 @@ fn serve_by(
 #[cold]
 fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Output) {
     let no_facts = |_| MemberFacts::default();
-    let alone = || Side::new(view, view.nodes(), std::iter::empty(), no_facts, Duration::ZERO);
+    let alone =
+        || ClusterSide::new(view, view.nodes(), std::iter::empty(), no_facts, Duration::ZERO);
     let side = view.side().cloned().unwrap_or_else(alone);
     let has_majority = side.has_majority();
     let mut body = Vec::new();

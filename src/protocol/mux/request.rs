@@ -107,7 +107,7 @@ pub struct MuxFlush<'a> {
 /// When a flush takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum FlushTiming {
-    /// So many milliseconds after it arrives. It removes all that there is then.
+    /// The delay in milliseconds after its arrival. It removes all that there is then.
     After(u64),
     /// It should have taken effect at this time, at the latest. It removes what was created before, and what
     /// has been derived from that, so it is safe to repeat.
