@@ -1,10 +1,10 @@
 //! All that a client has to remember about its writes, and that must outlive its process: what it has yet to
 //! remove, what it has written without a majority, and which nodes lack its writes.
 //!
-//! Every change is a [`Change`], which can be encoded and applied again. A snapshot is a list of them too, so
+//! Every change is a [`LedgerChange`], which can be encoded and applied again. A snapshot is a list of them too, so
 //! a state file and an upgrade need no format of their own.
 
-use super::pending::{Cleanup, PendingFlush, PendingList};
+use super::pending::{KeyCleanup, PendingFlush, PendingList};
 use super::side::{NodeView, Sides};
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{BorrowDecode, Encode};
@@ -34,11 +34,11 @@ pub(super) struct Ledger {
     /// When records were restored whose cluster has yet to be compared with the real one.
     restored_at: Option<Timestamp>,
     /// None unless the changes are being kept.
-    journal: Option<Journal>,
+    journal: Option<LedgerJournal>,
 }
 
 #[derive(Debug, Default)]
-struct Journal {
+struct LedgerJournal {
     /// The changes that have not been taken yet.
     changes: Vec<u8>,
     /// The bytes that were taken since the last snapshot, if there was one.
@@ -71,8 +71,8 @@ pub(super) enum List {
 }
 
 #[derive(Debug, Encode, BorrowDecode)]
-enum Change<'a> {
-    Add(List, &'a [u8], Cleanup),
+enum LedgerChange<'a> {
+    Add(List, &'a [u8], KeyCleanup),
     AddFlush(List, PendingFlush),
     Dropped(List, u64),
     Finish(&'a [u8], u64),
@@ -93,38 +93,41 @@ impl Ledger {
         &self.sides
     }
 
-    pub(super) fn add(&mut self, list: List, key: &[u8], cleanup: Cleanup) {
+    pub(super) fn add(&mut self, list: List, key: &[u8], cleanup: KeyCleanup) {
         // A full list would otherwise cost a write to the journal for every request.
         let dropped = self.list_mut(list).dropped();
         if self.list_mut(list).add(key, cleanup) {
-            self.log(&Change::Add(list, key, cleanup));
+            self.log(&LedgerChange::Add(list, key, cleanup));
         } else if dropped == 0 {
-            self.log(&Change::Dropped(list, 1));
+            self.log(&LedgerChange::Dropped(list, 1));
         }
     }
 
     pub(super) fn add_flush(&mut self, list: List, flush: PendingFlush, now: Timestamp) {
-        self.commit(Change::AddFlush(list, flush), now);
+        self.commit(LedgerChange::AddFlush(list, flush), now);
     }
 
     /// Takes the cleanup of this write off the pending list.
     pub(super) fn finish(&mut self, key: &[u8], write: u64) {
         if self.pending.finish(key, write) {
-            self.log(&Change::Finish(key, write));
+            self.log(&LedgerChange::Finish(key, write));
         }
     }
 
-    /// Drops the removal of a key if its write is older than one that has left nothing of the old value.
+    /// Drops the removal of a key after a write that has left nothing of the old value, unless the removal is
+    /// that of a later write.
     #[inline]
-    pub(super) fn supersede(&mut self, key: &[u8], accepted: Timestamp) {
-        let is_older = |old: &&Cleanup| old.is_removal() && old.at_ms < accepted.unix_ms();
+    pub(super) fn supersede(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
+        let is_older = |old: &&KeyCleanup| {
+            old.is_removal() && (old.write == write || old.at_ms < accepted.unix_ms())
+        };
         if let Some(&older) = self.pending.of_key(key).iter().find(is_older) {
             self.finish(key, older.write);
         }
     }
 
     pub(super) fn finish_flush(&mut self, write: u64, now: Timestamp) {
-        self.commit(Change::FinishFlush(write), now);
+        self.commit(LedgerChange::FinishFlush(write), now);
     }
 
     /// Records that a write was acknowledged with this view. Returns whether that has changed anything.
@@ -142,7 +145,7 @@ impl Ledger {
     ) -> Option<usize> {
         let moved = (!self.sides.has_minority_writes_in(view)).then(|| self.one_sided.len());
         if moved.is_some() {
-            self.commit(Change::Move, now);
+            self.commit(LedgerChange::Move, now);
         }
         self.change_sides(now, |sides| sides.follow(view, serial, now));
         moved
@@ -157,7 +160,7 @@ impl Ledger {
         if sides.is_trivial() && self.sides.is_trivial() {
             self.sides = sides;
         } else {
-            self.commit(Change::Sides(sides), now);
+            self.commit(LedgerChange::Sides(sides), now);
         }
         true
     }
@@ -169,23 +172,23 @@ impl Ledger {
         }
     }
 
-    fn commit(&mut self, change: Change<'_>, now: Timestamp) {
+    fn commit(&mut self, change: LedgerChange<'_>, now: Timestamp) {
         self.log(&change);
         self.apply(change, now);
     }
 
-    fn apply(&mut self, change: Change<'_>, now: Timestamp) {
+    fn apply(&mut self, change: LedgerChange<'_>, now: Timestamp) {
         match change {
-            Change::Add(list, key, cleanup) => _ = self.list_mut(list).add(key, cleanup),
-            Change::AddFlush(list, flush) => self.list_mut(list).add_flush(flush, now),
-            Change::Dropped(list, count) => self.list_mut(list).add_dropped(count),
-            Change::Finish(key, write) => _ = self.pending.finish(key, write),
-            Change::FinishFlush(write) => self.pending.finish_flush(write),
-            Change::Move => {
+            LedgerChange::Add(list, key, cleanup) => _ = self.list_mut(list).add(key, cleanup),
+            LedgerChange::AddFlush(list, flush) => self.list_mut(list).add_flush(flush, now),
+            LedgerChange::Dropped(list, count) => self.list_mut(list).add_dropped(count),
+            LedgerChange::Finish(key, write) => _ = self.pending.finish(key, write),
+            LedgerChange::FinishFlush(write) => self.pending.finish_flush(write),
+            LedgerChange::Move => {
                 self.pending.absorb(mem::take(&mut self.one_sided), now);
                 self.sides.forget_minority_writes();
             }
-            Change::Sides(sides) => {
+            LedgerChange::Sides(sides) => {
                 if !sides.has_minority_writes() {
                     self.one_sided = PendingList::default();
                 }
@@ -194,7 +197,7 @@ impl Ledger {
         }
     }
 
-    fn log(&mut self, change: &Change<'_>) {
+    fn log(&mut self, change: &LedgerChange<'_>) {
         if let Some(journal) = &mut self.journal {
             encode(change, &mut journal.changes);
         }
@@ -202,14 +205,15 @@ impl Ledger {
 
     /// Sets whether the changes are kept from now on. The first update is a snapshot.
     pub(super) fn set_journaling(&mut self, is_on: bool) {
-        self.journal = is_on.then(Journal::default);
+        self.journal = is_on.then(LedgerJournal::default);
     }
 
     /// Whether [`Self::take_update`] has anything to return.
     #[inline]
     pub(super) fn has_update(&self) -> bool {
-        let is_behind =
-            |journal: &Journal| !journal.changes.is_empty() || journal.appended_bytes.is_none();
+        let is_behind = |journal: &LedgerJournal| {
+            !journal.changes.is_empty() || journal.appended_bytes.is_none()
+        };
         self.journal.as_ref().is_some_and(is_behind)
     }
 
@@ -242,14 +246,14 @@ impl Ledger {
     /// One batch that has everything.
     pub(super) fn snapshot(&self, now: Timestamp, shared_ms: u64) -> Vec<u8> {
         let mut batch = self.batch_head(now, shared_ms);
-        encode(&Change::Sides(self.sides.clone()), &mut batch);
+        encode(&LedgerChange::Sides(self.sides.clone()), &mut batch);
         for (list, entries) in [(List::Pending, &self.pending), (List::OneSided, &self.one_sided)] {
-            encode(&Change::Dropped(list, entries.dropped()), &mut batch);
+            encode(&LedgerChange::Dropped(list, entries.dropped()), &mut batch);
             for (key, cleanup) in entries.cleanups() {
-                encode(&Change::Add(list, key, cleanup), &mut batch);
+                encode(&LedgerChange::Add(list, key, cleanup), &mut batch);
             }
             for flush in entries.flushes() {
-                encode(&Change::AddFlush(list, flush.clone()), &mut batch);
+                encode(&LedgerChange::AddFlush(list, flush.clone()), &mut batch);
             }
         }
         batch
@@ -276,12 +280,12 @@ impl Ledger {
             }
             None => now.unix_ms().saturating_add(ms.saturating_sub(head.now_ms)),
         };
-        while let Some(mut change) = decode::<Change<'_>>(&mut batch) {
+        while let Some(mut change) = decode::<LedgerChange<'_>>(&mut batch) {
             match &mut change {
-                Change::Add(_, key, _) if Key::new(key).is_err() => return,
-                Change::Add(_, _, cleanup) => cleanup.at_ms = convert(cleanup.at_ms),
-                Change::AddFlush(_, flush) => flush.due_ms = convert(flush.due_ms),
-                Change::Sides(sides) => sides.adopt(convert),
+                LedgerChange::Add(_, key, _) if Key::new(key).is_err() => return,
+                LedgerChange::Add(_, _, cleanup) => cleanup.at_ms = convert(cleanup.at_ms),
+                LedgerChange::AddFlush(_, flush) => flush.due_ms = convert(flush.due_ms),
+                LedgerChange::Sides(sides) => sides.adopt(convert),
                 _ => {}
             }
             self.commit(change, now);
@@ -291,9 +295,10 @@ impl Ledger {
     /// Names the cluster that the client has reached. What was restored for another one is dropped.
     pub(super) fn set_cluster(&mut self, seed: u64, now: Timestamp) {
         let before = self.cluster.replace(seed);
-        let Some(restored_at) = self.restored_at.take().filter(|_| before != Some(seed)) else {
+        let Some(restored_at) = self.restored_at.take() else { return };
+        if before == Some(seed) {
             return;
-        };
+        }
         warn!("dropping the saved removals, because they were meant for another cluster");
         let all = mem::take(&mut self.pending);
         let is_own = |ms| (restored_at.unix_ms() + 1..=now.unix_ms()).contains(&ms);
@@ -303,7 +308,7 @@ impl Ledger {
         for flush in all.flushes().iter().filter(|flush| is_own(flush.due_ms)) {
             self.pending.add_flush(flush.clone(), now);
         }
-        self.apply(Change::Sides(Sides::default()), now);
+        self.apply(LedgerChange::Sides(Sides::default()), now);
         self.set_journaling(self.journal.is_some());
     }
 }
@@ -337,7 +342,7 @@ mod tests {
     /// A batch in which `k` has failed at 1,000 ms, written 100 ms later at 5,000 ms of the shared clock.
     fn batch() -> Vec<u8> {
         let mut ledger = journaled();
-        ledger.add(List::Pending, b"k", Cleanup::removal(7, at(1000)));
+        ledger.add(List::Pending, b"k", KeyCleanup::removal(7, at(1000)));
         match ledger.take_update(at(1100), 5000) {
             Some(JournalUpdate::Append(batch)) => batch,
             other => panic!("{other:?}"),
@@ -349,7 +354,7 @@ mod tests {
         for (shared_ms, accepted_ms) in [(Some(5200), 89_700), (None, 90_000)] {
             let mut successor = Ledger::default();
             successor.restore(&batch(), at(90_000), shared_ms);
-            assert_eq!(successor.pending().of_key(b"k"), [Cleanup::removal(7, at(accepted_ms))]);
+            assert_eq!(successor.pending().of_key(b"k"), [KeyCleanup::removal(7, at(accepted_ms))]);
         }
     }
 
@@ -357,7 +362,7 @@ mod tests {
     fn removals_for_another_cluster_are_dropped_but_newer_ones_are_not() {
         let mut successor = Ledger::default();
         successor.restore(&batch(), at(2000), None);
-        successor.add(List::Pending, b"new", Cleanup::removal(8, at(2001)));
+        successor.add(List::Pending, b"new", KeyCleanup::removal(8, at(2001)));
         successor.set_cluster(2, at(2002));
         successor.restore(&batch(), at(2003), None);
         let keys: Vec<_> = successor.pending().cleanups().map(|(key, _)| key).collect();
@@ -369,7 +374,7 @@ mod tests {
         let mut ledger = journaled();
         let view = NodeView { has_majority: true, serving: [(0, 1)].into(), ..NodeView::default() };
         assert!(ledger.record_write(&view, 1, at(0)) && !ledger.has_update());
-        ledger.add(List::Pending, b"k", Cleanup::removal(7, at(0)));
+        ledger.add(List::Pending, b"k", KeyCleanup::removal(7, at(0)));
         ledger.finish(b"k", 7);
         assert_eq!(ledger.take_update(at(0), 0), Some(JournalUpdate::Replace(Vec::new())));
     }
@@ -378,7 +383,7 @@ mod tests {
     fn a_journal_that_outgrows_its_lists_is_compacted() {
         let mut ledger = journaled();
         let is_compacted = |write| {
-            ledger.add(List::Pending, &[b'k'; 200], Cleanup::removal(write, at(write)));
+            ledger.add(List::Pending, &[b'k'; 200], KeyCleanup::removal(write, at(write)));
             matches!(ledger.take_update(at(write), 0), Some(JournalUpdate::Replace(_)))
         };
         assert!((0..JOURNAL_SLACK_BYTES as u64 / 200).any(is_compacted));

@@ -46,7 +46,7 @@ pub(super) struct RequestRef {
 
 /// What a link is asked to carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Job {
+pub(super) enum LinkJob {
     Item(RequestRef),
     /// The flush with this serial.
     Flush(u64),
@@ -55,7 +55,7 @@ pub(super) enum Job {
 /// A request that has been sent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentRequest {
-    pub(super) job: Job,
+    pub(super) job: LinkJob,
     /// The part of the client's shared memory that is kept for its value.
     pub(super) room_bytes: usize,
     /// The write whose cleanup was sent in its place, because that has to come first.
@@ -66,7 +66,7 @@ pub(super) struct SentRequest {
 #[derive(Debug, Default)]
 pub(super) struct MuxLink {
     /// They are only encoded when the connection takes them, so an expired one holds no memory here.
-    unsent: VecDeque<Job>,
+    unsent: VecDeque<LinkJob>,
     /// From the oldest that has no reply on.
     sent: VecDeque<Option<SentRequest>>,
     first_number: u32,
@@ -85,13 +85,13 @@ pub(super) struct MuxLink {
 
 impl MuxLink {
     #[inline]
-    pub(super) fn enqueue(&mut self, job: Job) {
+    pub(super) fn enqueue(&mut self, job: LinkJob) {
         self.unsent.push_back(job);
         self.wake_writer();
     }
 
     #[inline]
-    pub(super) fn next_unsent(&mut self) -> Option<Job> {
+    pub(super) fn next_unsent(&mut self) -> Option<LinkJob> {
         self.unsent.pop_front()
     }
 

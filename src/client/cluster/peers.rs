@@ -66,6 +66,12 @@ impl NodePeers {
         !self.usable.is_empty() && self.side.as_ref().is_some_and(|side| side.has_majority)
     }
 
+    /// Whether nodes answer, but all of them lack writes that a majority has acknowledged.
+    pub(super) fn are_all_behind(&self, sides: &Sides, now: Timestamp) -> bool {
+        let views = self.views();
+        !views.is_empty() && views.iter().all(|view| !sides.has_majority_writes(view, now))
+    }
+
     pub(super) fn ring(&self) -> Option<&ClusterRing> {
         self.ring.as_ref()
     }

@@ -18,7 +18,7 @@ const FLUSHES_MAX: usize = 64;
 /// Cleanups by key, and flushes. A key has at most one removal, and an undo for each lock that it may hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PendingList {
-    keys: BTreeMap<Box<[u8]>, SmallVec<[Cleanup; 1]>>,
+    keys: BTreeMap<Box<[u8]>, SmallVec<[KeyCleanup; 1]>>,
     flushes: Vec<PendingFlush>,
     bytes: usize,
     /// The entries that did not fit.
@@ -27,7 +27,7 @@ pub(super) struct PendingList {
 
 /// What a write leaves to do for its key. Times are by the client's clock, unless they say otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Cleanup {
+pub(super) struct KeyCleanup {
     /// The ID of that write.
     pub(super) write: u64,
     /// For a removal, when the write was accepted. For an undo, when no attempt can be executed any more.
@@ -53,7 +53,7 @@ pub(super) struct PendingFlush {
     pub(super) due_ms: u64,
 }
 
-impl Cleanup {
+impl KeyCleanup {
     pub(super) fn removal(write: u64, accepted: Timestamp) -> Self {
         Self { write, at_ms: accepted.unix_ms(), kind: CleanupKind::Removal }
     }
@@ -93,9 +93,9 @@ impl PendingList {
     }
 
     /// Returns false if the list is full.
-    pub(super) fn add(&mut self, key: &[u8], new: Cleanup) -> bool {
+    pub(super) fn add(&mut self, key: &[u8], new: KeyCleanup) -> bool {
         let is_same =
-            |old: &&mut Cleanup| old.write == new.write || old.is_removal() && new.is_removal();
+            |old: &&mut KeyCleanup| old.write == new.write || old.is_removal() && new.is_removal();
         if let Some(old) = self.keys.get_mut(key).and_then(|all| all.iter_mut().find(is_same)) {
             if old.at_ms <= new.at_ms {
                 *old = new;
@@ -141,17 +141,17 @@ impl PendingList {
 
     /// The cleanups of a key, the oldest first.
     #[inline]
-    pub(super) fn of_key(&self, key: &[u8]) -> &[Cleanup] {
+    pub(super) fn of_key(&self, key: &[u8]) -> &[KeyCleanup] {
         self.keys.get(key).map_or(&[], SmallVec::as_slice)
     }
 
     /// The removal that stands for the flushes of this key which should have taken effect by now.
     #[inline]
-    pub(super) fn flush_of(&self, key: &[u8], now: Timestamp) -> Option<Cleanup> {
+    pub(super) fn flush_of(&self, key: &[u8], now: Timestamp) -> Option<KeyCleanup> {
         let covers =
             |flush: &&PendingFlush| flush.due_ms <= now.unix_ms() && key.starts_with(&flush.prefix);
         let last = self.flushes.iter().filter(covers).max_by_key(|flush| flush.due_ms)?;
-        Some(Cleanup::removal(last.write, Timestamp::from_unix_ms(last.due_ms)))
+        Some(KeyCleanup::removal(last.write, Timestamp::from_unix_ms(last.due_ms)))
     }
 
     /// Takes the cleanup of this write off the list. Returns whether it was there.
@@ -171,12 +171,12 @@ impl PendingList {
     }
 
     /// The keys after this one, in order.
-    pub(super) fn keys_after(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[Cleanup])> {
+    pub(super) fn keys_after(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[KeyCleanup])> {
         let later = self.keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         later.map(|(key, all)| (&**key, all.as_slice()))
     }
 
-    pub(super) fn cleanups(&self) -> impl Iterator<Item = (&[u8], Cleanup)> {
+    pub(super) fn cleanups(&self) -> impl Iterator<Item = (&[u8], KeyCleanup)> {
         self.keys_after(b"").flat_map(|(key, all)| all.iter().map(move |&cleanup| (key, cleanup)))
     }
 
@@ -201,13 +201,16 @@ mod tests {
     fn a_key_waits_for_the_removal_of_its_latest_write_and_for_every_undo() {
         let mut list = PendingList::default();
         let undo =
-            |write| Cleanup { write, at_ms: 0, kind: CleanupKind::Undo { first_sent_ms: 0 } };
+            |write| KeyCleanup { write, at_ms: 0, kind: CleanupKind::Undo { first_sent_ms: 0 } };
         for write in [1, 3, 2] {
-            list.add(b"k", Cleanup::removal(write, at(10 * write)));
+            list.add(b"k", KeyCleanup::removal(write, at(10 * write)));
             list.add(b"k", undo(10 + write));
         }
         assert!(!list.finish(b"k", 1));
-        assert_eq!(list.of_key(b"k"), [Cleanup::removal(3, at(30)), undo(11), undo(13), undo(12)]);
+        assert_eq!(
+            list.of_key(b"k"),
+            [KeyCleanup::removal(3, at(30)), undo(11), undo(13), undo(12)]
+        );
         assert!([3, 11, 12, 13].into_iter().all(|write| list.finish(b"k", write)));
         assert_eq!(list, PendingList::default());
     }
@@ -217,7 +220,7 @@ mod tests {
         let mut list = PendingList::default();
         let fitting = KEY_BYTES_MAX / (ENTRY_BYTES + 200);
         for key in 0..fitting + 2 {
-            list.add(format!("{key:0200}").as_bytes(), Cleanup::removal(1, at(1)));
+            list.add(format!("{key:0200}").as_bytes(), KeyCleanup::removal(1, at(1)));
         }
         (0..=FLUSHES_MAX).for_each(|prefix| list.add_flush(flush(&[prefix as u8], 0), at(0)));
         list.add_flush(flush(b"", 0), at(0));

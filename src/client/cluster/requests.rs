@@ -75,6 +75,17 @@ pub enum AnsweredValue<'a> {
     Long(&'a Bytes),
 }
 
+impl<'a> AnsweredValue<'a> {
+    /// The value.
+    #[must_use]
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Self::Short(bytes) => bytes,
+            Self::Long(bytes) => bytes,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) enum BatchValue {
     Short(Range<usize>),

@@ -266,7 +266,9 @@ mod tests {
 
     fn after_writes(views: &[&str]) -> Sides {
         let mut sides = Sides::default();
-        views.iter().for_each(|text| sides.record_write(&view(text), 7, at(0)));
+        for text in views {
+            sides.record_write(&view(text), 7, at(0));
+        }
         sides
     }
 

@@ -210,12 +210,14 @@ impl ClusterClient {
                 let peers = dispatch.peers();
                 let is_missing_one = peers.iter().any(|(_, node)| node.open().is_none());
                 let is_due = is_missing_one && read_at.elapsed() >= REFRESH_PERIOD;
-                let again = peers.informant().filter(|_| is_due).map(|node| &node.address);
-                dispatch.ring_source().or(again).cloned()
+                let again = if is_due { peers.informant() } else { None };
+                dispatch.ring_source().or(again.map(|node| &node.address)).cloned()
             };
-            let Some(address) = source.filter(|_| self.0.options.ring_seed.get().is_some()) else {
+            let (Some(address), Some(_)) = (source, self.0.options.ring_seed.get()) else {
                 let _ = timeout(SEARCH_PERIOD, self.0.has_new_view.notified()).await;
-                last.take_if(|_| read_at.elapsed() >= REFRESH_PERIOD / 2);
+                if read_at.elapsed() >= REFRESH_PERIOD / 2 {
+                    last = None;
+                }
                 continue;
             };
             read_at = Instant::now();

@@ -109,6 +109,39 @@ fn a_set_that_has_waited_until_its_client_gave_up_becomes_a_removal() {
 }
 
 #[test]
+fn a_client_that_gives_up_leaves_no_lock_and_reads_no_old_value() {
+    let cluster = Cluster::builder().nodes(1).start();
+    let proxy = Proxy::builder(cluster[0].address()).flags("--deadline 60s").start();
+    store_all(&mut cluster[0].connect(), &["page"], "old");
+    proxy.wait_until_using(1);
+    cluster[0].stall();
+    let clients = send_each(&proxy, &["add lock 0 0 1\r\n1\r\n", "delete page\r\n"]);
+    // This is the clients' timeout.
+    thread::sleep(Duration::from_millis(200));
+    drop(clients);
+    proxy.connect().ask(&get("page lock"), MISS);
+
+    cluster[0].signal("CONT");
+    proxy.connect().ask("add lock 0 0 1\r\n2\r\n", STORED);
+    cluster[0].connect().ask(&get("page lock"), &hit("lock", "2"));
+}
+
+#[test]
+fn a_client_that_waits_through_a_stall_of_the_proxy_is_served() {
+    let cluster = Cluster::builder().nodes(1).start();
+    let proxy = Proxy::builder(cluster[0].address()).start();
+    proxy.wait_until_using(1);
+    let mut client = proxy.connect();
+    client.ask(&get("k"), MISS);
+    proxy.signal("STOP");
+    client.send(set("k", "v"));
+    // This is the stall, which is longer than the deadline.
+    thread::sleep(Duration::from_millis(700));
+    proxy.signal("CONT");
+    client.ask("", STORED);
+}
+
+#[test]
 fn nothing_is_executed_after_the_deadline() {
     let cluster = Cluster::builder().nodes(1).start();
     let proxy = Proxy::builder(cluster[0].address()).flags("--deadline 100ms").start();

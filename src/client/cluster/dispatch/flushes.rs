@@ -3,7 +3,7 @@
 
 use super::{Dispatch, KeptWaker};
 use crate::cluster::ledger::List;
-use crate::cluster::peer::{ClockOffset, Job, LinkKind};
+use crate::cluster::peer::{ClockOffset, LinkJob, LinkKind};
 use crate::cluster::pending::PendingFlush;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::text::reply;
@@ -58,6 +58,10 @@ impl Dispatch {
         let flush =
             PendingFlush { write: self.next_write(), prefix: prefix.into(), due_ms: due.unix_ms() };
         let deadline = now.after_ms(self.policy.deadline_ms);
+        // A flush cannot wait for every orphan, but those may land after it unless it is due much later.
+        if due < deadline {
+            self.orphans.overtake_all(prefix);
+        }
         let caller = FlushCaller::Waiting(KeptWaker::default());
         let open =
             OpenFlush { flush, deadline, asked: None, retry_at: now, is_repeated: false, caller };
@@ -113,7 +117,9 @@ impl Dispatch {
             return;
         }
         let mut pending = self.ledger.pending().flushes().to_vec();
-        pending.retain(|flush| self.flushes.values().all(|open| open.flush.write != flush.write));
+        pending.retain(|flush| {
+            !self.flushes.values().any(|open| open.is_open() && open.flush.write == flush.write)
+        });
         for flush in pending {
             let retry_at = now.after_ms(REPEAT_PAUSE_MS);
             let deadline = retry_at.after_ms(self.policy.deadline_ms + REPEAT_EXTRA_MS);
@@ -140,7 +146,7 @@ impl Dispatch {
         open.asked =
             self.peers.any_responsive(self.flush_turn).or_else(|| self.peers.least_silent());
         if let Some(peer) = open.asked {
-            self.peers.get_mut(peer).link(LinkKind::Main).enqueue(Job::Flush(serial));
+            self.peers.get_mut(peer).link(LinkKind::Main).enqueue(LinkJob::Flush(serial));
         }
     }
 

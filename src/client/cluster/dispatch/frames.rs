@@ -1,10 +1,10 @@
 //! Turns requests into frames for a link, and the frames of a node into answers and news.
 
-use super::{Dispatch, RequestProgress, batch_of, removal_of};
+use super::{Dispatch, DispatchCounts, RequestProgress, batch_of, removal_of};
 use crate::cluster::peer::{
-    ClockOffset, Job, LinkKind, NodeContact, NodePeer, OpenContact, SentRequest,
+    ClockOffset, LinkJob, LinkKind, NodeContact, NodePeer, OpenContact, SentRequest,
 };
-use crate::cluster::pending::{Cleanup, CleanupKind};
+use crate::cluster::pending::{CleanupKind, KeyCleanup};
 use crate::cluster::requests::{COPIED_VALUE_BYTES_MAX, ReplyRoom};
 use crate::cluster::side::NodeView;
 use bytes::{Buf, Bytes, BytesMut};
@@ -62,13 +62,13 @@ impl Dispatch {
         if link.take_ping(now) {
             MuxRequest::Ping.write_head(0, out);
         }
-        let clock = clock.filter(|_| link.is_greeted())?;
+        let (Some(clock), true) = (clock, link.is_greeted()) else { return None };
         let mut previous = None;
         while out.len() < OUTPUT_BYTES_HIGH {
             let job = link.next_unsent()?;
             let at = match job {
-                Job::Item(at) => at,
-                Job::Flush(serial) => {
+                LinkJob::Item(at) => at,
+                LinkJob::Flush(serial) => {
                     if let Some(open) = self.flushes.get_mut(&serial).filter(|open| open.is_open())
                     {
                         let number =
@@ -87,15 +87,7 @@ impl Dispatch {
                 request = removal_of(request.key);
                 Some(attempt_at(cleanup, clock))
             } else {
-                let is_repeated = u64::from(progress.sends > 0);
-                progress.sends = progress.sends.saturating_add(1);
-                if request.reads() {
-                    self.counts.reads_hedged += is_repeated;
-                    None
-                } else {
-                    self.counts.writes_retried += is_repeated;
-                    Some(progress.next_attempt(clock, now))
-                }
+                progress.next_attempt(request.reads(), clock, now, &mut self.counts)
             };
             let room = batch.requests.room(at.number);
             let shared_bytes = match room {
@@ -182,8 +174,10 @@ impl Dispatch {
         let sent = self.peers.get_mut(peer).link(kind).take_sent(number).ok_or(InvalidFrame)?;
         self.room_bytes += sent.room_bytes;
         match sent.job {
-            Job::Item(at) => self.take_result((peer, kind), at, sent.cleanup, result, body, now)?,
-            Job::Flush(serial) => self.take_flush_result(peer, serial, result, now),
+            LinkJob::Item(at) => {
+                self.take_result((peer, kind), at, sent.cleanup, result, body, now)?
+            }
+            LinkJob::Flush(serial) => self.take_flush_result(peer, serial, result, now),
         }
         Ok(false)
     }
@@ -221,8 +215,10 @@ impl Dispatch {
                 }
             }
             MuxReply::Pong { clock_ms } => {
-                let sent = node.link(kind).hear_pong().filter(|_| kind == LinkKind::Main);
-                let Some((sent, open)) = sent.zip(node.open_mut()) else { return Ok(false) };
+                let sent = node.link(kind).hear_pong();
+                let (LinkKind::Main, Some(sent), Some(open)) = (kind, sent, node.open_mut()) else {
+                    return Ok(false);
+                };
                 let had_clock = open.clock().is_some();
                 open.read_clock(clock_ms, sent, now);
                 if had_clock {
@@ -238,17 +234,31 @@ impl Dispatch {
 }
 
 impl RequestProgress {
+    /// Counts an attempt, and returns what a write has to say about it.
     #[inline]
-    fn next_attempt(&mut self, clock: ClockOffset, now: Timestamp) -> MuxWrite {
+    fn next_attempt(
+        &mut self,
+        reads: bool,
+        clock: ClockOffset,
+        now: Timestamp,
+        counts: &mut DispatchCounts,
+    ) -> Option<MuxWrite> {
+        let is_repeated = u64::from(self.sends > 0);
+        self.sends = self.sends.saturating_add(1);
+        if reads {
+            counts.reads_hedged += is_repeated;
+            return None;
+        }
+        counts.writes_retried += is_repeated;
         let attempt = match self.first_sent_ms {
             Some(first_sent_ms) => MuxAttempt::Retry { first_sent_ms },
             None => MuxAttempt::First { sent_ms: *self.first_sent_ms.insert(clock.earliest(now)) },
         };
-        MuxWrite { id: self.write, attempt }
+        Some(MuxWrite { id: self.write, attempt })
     }
 }
 
-fn attempt_at(cleanup: Cleanup, clock: ClockOffset) -> MuxWrite {
+fn attempt_at(cleanup: KeyCleanup, clock: ClockOffset) -> MuxWrite {
     let attempt = match cleanup.kind {
         CleanupKind::Removal => MuxAttempt::Removal {
             accepted_ms: clock.latest(Timestamp::from_unix_ms(cleanup.at_ms)),

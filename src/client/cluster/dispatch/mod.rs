@@ -14,18 +14,20 @@
 
 mod flushes;
 mod frames;
+mod orphans;
 
 pub use flushes::FlushOutcome;
 pub use frames::LinkInput;
 
 use super::ledger::{JournalUpdate, Ledger, List};
-use super::peer::{Job, LinkKind, NodeContact, NodePeer, RequestRef, SentRequest};
+use super::peer::{LinkJob, LinkKind, NodeContact, NodePeer, RequestRef, SentRequest};
 use super::peers::{NodePeers, RouteKind};
-use super::pending::{Cleanup, CleanupKind, PendingList};
+use super::pending::{CleanupKind, KeyCleanup, PendingList};
 use super::requests::{KeptAnswer, ReplyRoom, RequestSet};
 use crate::ring::ClusterRing;
 use flushes::OpenFlush;
 use frames::FrameBody;
+use orphans::Orphans;
 use ringcached_protocol::item::{
     Delete, Failure, HashedKey, Key, Op, Outcome, Request, StoreMode, Timestamp, Wanted,
 };
@@ -77,14 +79,15 @@ pub struct Dispatch {
     policy: DispatchPolicy,
     room_bytes: usize,
     ledger: Ledger,
-    /// The unfinished writes whose callers have hung up, by their keys and IDs, and when each was accepted.
-    orphans: BTreeMap<(Box<[u8]>, u64), Timestamp>,
+    orphans: Orphans,
     /// The last key whose cleanup was tried, and whether that batch is under way.
     cleaned_until: Box<[u8]>,
     is_cleaning: bool,
     /// Whether a write has changed which nodes may be used, and when that was last worked out.
     has_side_news: bool,
     side_chosen_at: Timestamp,
+    /// Whether it has been logged that no node has the majority's writes.
+    is_stranded: bool,
     limits: Option<NodeLimits>,
     is_strict: bool,
     /// When the last tick was, whether it was late, and the serial of the last batch by then.
@@ -170,7 +173,7 @@ struct RequestProgress {
     /// The time that the first attempt at a write has named.
     first_sent_ms: Option<u64>,
     /// The cleanup that has to succeed first, so that the write neither builds on an outdated value nor is undone.
-    cleanup: Option<Cleanup>,
+    cleanup: Option<KeyCleanup>,
     /// The last pending flush for which the key has been removed.
     flushed_for: Option<u64>,
 }
@@ -181,7 +184,7 @@ enum Obstacle {
     Hidden,
     /// Another write of the key has to end.
     Wait,
-    Cleanup(Cleanup),
+    Cleanup(KeyCleanup),
 }
 
 impl Dispatch {
@@ -198,11 +201,12 @@ impl Dispatch {
             policy,
             room_bytes: ROOM_BYTES,
             ledger: Ledger::default(),
-            orphans: BTreeMap::new(),
+            orphans: Orphans::default(),
             cleaned_until: Box::default(),
             is_cleaning: false,
             has_side_news: false,
             side_chosen_at: now,
+            is_stranded: false,
             limits: None,
             is_strict: false,
             ticked_at: now,
@@ -374,8 +378,13 @@ impl Dispatch {
                     batch.requests.set_answer(number, KeptAnswer::Failed(Failure::Unacknowledged));
                 }
             } else if request.op.outdates_item() || may_take_lock(&request) {
-                let key = (request.key.bytes().into(), batch.progress[number].write);
-                self.orphans.insert(key, batch.accepted);
+                let write = batch.progress[number].write;
+                self.orphans.add(request.key.bytes(), write, batch.accepted);
+                // Its caller has seen it fail, so the old value must go even if this process dies.
+                if has_given_up && request.op.discards_value() {
+                    let removal = KeyCleanup::removal(write, batch.accepted);
+                    self.ledger.add(List::Pending, request.key.bytes(), removal);
+                }
             }
         }
     }
@@ -391,7 +400,8 @@ impl Dispatch {
 
     /// Has a key removed whose `set` or `delete` is never going to be sent.
     pub fn remove_later(&mut self, key: &[u8], now: Timestamp) {
-        let removal = Cleanup::removal(self.next_write(), now);
+        let removal = KeyCleanup::removal(self.next_write(), now);
+        self.orphans.overtake(key, removal.write, now);
         self.ledger.add(List::Pending, key, removal);
     }
 
@@ -451,7 +461,7 @@ impl Dispatch {
         let key = request.key.bytes();
         let cleanups = self.ledger.pending().of_key(key);
         let flush = self.ledger.pending().flush_of(key, now);
-        let orphaned_at = self.last_orphan_before(key, progress.write, batch.accepted);
+        let orphaned_at = self.orphans.last_before(key, progress.write, batch.accepted);
         if request.reads() {
             // A caller that has hung up at once has a right to its write, which is about to be done.
             let is_slow = |at: Timestamp| now >= at.after_ms(CALLER_TIMEOUT_MS_MIN);
@@ -471,19 +481,10 @@ impl Dispatch {
         }
         // The flush itself may not finish for as long as some fault lasts, so only this key is removed.
         let flush = flush.filter(|flush| progress.flushed_for != Some(flush.write));
-        let is_needed = |cleanup: &Cleanup| !cleanup.is_removal() || !request.op.discards_value();
+        let is_needed =
+            |cleanup: &KeyCleanup| !cleanup.is_removal() || !request.op.discards_value();
         let first = cleanups.iter().copied().chain(flush).find(is_needed)?;
         Some(if first.is_due(now) { Obstacle::Cleanup(first) } else { Obstacle::Wait })
-    }
-
-    /// When the last orphan of a key was accepted, among those that a request has to follow.
-    fn last_orphan_before(&self, key: &[u8], write: u64, accepted: Timestamp) -> Option<Timestamp> {
-        if self.orphans.is_empty() {
-            return None;
-        }
-        let of_key = self.orphans.range((key.into(), 0)..=(key.into(), u64::MAX));
-        let earlier = of_key.filter(|&(&(_, other), &at)| (at, other) < (accepted, write));
-        earlier.map(|(_, &at)| at).max()
     }
 
     /// Queues the next attempt at a request on a link, if any is fit for it.
@@ -514,7 +515,7 @@ impl Dispatch {
         let kind =
             if is_bulky && progress.cleanup.is_none() { LinkKind::Bulk } else { LinkKind::Main };
         progress.asked.push(peer);
-        let job = Job::Item(RequestRef { slot, serial: batch.serial, number });
+        let job = LinkJob::Item(RequestRef { slot, serial: batch.serial, number });
         self.peers.get_mut(peer).link(kind).enqueue(job);
     }
 
@@ -621,7 +622,7 @@ impl Dispatch {
         if !has_majority && (cleanup.is_some() || !has_found_item) {
             // A removal spares what its own write has left. That must not be something made from the old value.
             let write = if request.op.discards_value() { progress.write } else { !progress.write };
-            let own = Cleanup::removal(write, batch.accepted);
+            let own = KeyCleanup::removal(write, batch.accepted);
             self.ledger.add(List::OneSided, key, cleanup.unwrap_or(own));
         }
         if let Some(cleanup) = cleanup {
@@ -632,7 +633,7 @@ impl Dispatch {
             self.counts.keys_removed += 1;
             progress.asked.clear();
         } else if request.op.discards_value() {
-            self.ledger.supersede(key, batch.accepted);
+            self.ledger.supersede(key, progress.write, batch.accepted);
         }
         if cleanup.is_none() || matches!(batch.caller, BatchCaller::Cleaner) {
             self.finish(slot, number, answer, now);
@@ -670,8 +671,7 @@ impl Dispatch {
             batch.clean_up_after(number, now, &mut self.ledger);
         }
         if !self.orphans.is_empty() {
-            let key = batch.requests.request(number).key.bytes();
-            self.orphans.remove(&(key.into(), batch.progress[number].write));
+            batch.update_orphans(number, now, &mut self.orphans, &mut self.ledger);
         }
         batch.unanswered -= 1;
         if batch.unanswered > 0 {
@@ -717,8 +717,8 @@ impl Dispatch {
         for SentRequest { job, room_bytes, .. } in lost {
             self.room_bytes += room_bytes;
             match job {
-                Job::Item(at) => self.lose(peer, at, now),
-                Job::Flush(serial) => self.lose_flush(serial, now),
+                LinkJob::Item(at) => self.lose(peer, at, now),
+                LinkJob::Flush(serial) => self.lose_flush(serial, now),
             }
         }
     }
@@ -808,8 +808,9 @@ impl Dispatch {
         let mut cleanups = Vec::new();
         let replaced = keys_being_replaced(&self.batches);
         let due = pending.keys_after(&self.cleaned_until).filter_map(|(key, all)| {
-            let is_next =
-                |one: &&Cleanup| one.is_due(now) && !(one.is_removal() && replaced.contains(key));
+            let is_next = |one: &&KeyCleanup| {
+                one.is_due(now) && !(one.is_removal() && replaced.contains(key))
+            };
             Some((Key::new(key).ok()?, *all.iter().find(is_next)?))
         });
         for (key, cleanup) in due.take(CLEANUPS_PER_BATCH) {
@@ -843,6 +844,14 @@ impl Dispatch {
             );
             self.counts.side_changes += 1;
         }
+        let is_stranded = side.is_none() && self.peers.are_all_behind(self.ledger.sides(), now);
+        if is_stranded && !self.is_stranded {
+            warn!(
+                "the only nodes that answer lack writes of this client, so reads miss and writes fail until it \
+                 reaches the others. If those are gone for good, dismiss them"
+            );
+        }
+        self.is_stranded = is_stranded;
         self.peers.use_side(side, self.ledger.sides(), now);
         self.advance_all(now);
     }
@@ -906,8 +915,33 @@ impl OpenBatch {
         let Some(first_sent_ms) = first_sent_ms else { return };
         let is_over = sends == 1 && self.requests.outcome(number).is_some();
         let at_ms = if is_over { now } else { self.deadline }.unix_ms();
-        let undo = Cleanup { write, at_ms, kind: CleanupKind::Undo { first_sent_ms } };
+        let undo = KeyCleanup { write, at_ms, kind: CleanupKind::Undo { first_sent_ms } };
         ledger.add(List::Pending, self.requests.request(number).key.bytes(), undo);
+    }
+
+    /// Records the end of a request, which may be an orphan, or may have failed while it waited for one.
+    #[cold]
+    fn update_orphans(
+        &self,
+        number: usize,
+        now: Timestamp,
+        orphans: &mut Orphans,
+        ledger: &mut Ledger,
+    ) {
+        let request = self.requests.request(number);
+        let key = request.key.bytes();
+        let write = self.progress[number].write;
+        let is_overtaken = orphans.end(key, write);
+        if !request.op.outdates_item() || matches!(self.caller, BatchCaller::Cleaner) {
+            return;
+        }
+        if is_overtaken && matches!(request.op, Op::Store(_)) {
+            // With the ID of the write, the removal would spare its value.
+            ledger.add(List::Pending, key, KeyCleanup::removal(!write, now));
+        }
+        if self.requests.outcome(number).is_none() {
+            orphans.overtake(key, write, self.accepted);
+        }
     }
 
     /// Records what is left to do after a request that has failed, or whose caller has given up.
@@ -935,7 +969,7 @@ impl OpenBatch {
             _ => return,
         };
         if request.op.outdates_item() {
-            let removal = Cleanup::removal(progress.write, self.accepted);
+            let removal = KeyCleanup::removal(progress.write, self.accepted);
             ledger.add(List::Pending, request.key.bytes(), removal);
         } else if may_have_run && may_take_lock(&request) {
             self.undo(number, now, ledger);

@@ -106,7 +106,9 @@ impl Rig {
     /// Splits the nodes, and has each say so.
     fn split(&mut self, sides: [&[u64]; 2]) {
         for side in sides {
-            side.iter().for_each(|&node| self.tell_view(node as usize, side));
+            for &node in side {
+                self.tell_view(node as usize, side);
+            }
         }
     }
 
@@ -509,6 +511,33 @@ fn while_the_client_of_a_set_has_hung_up_its_key_misses_and_later_writes_wait() 
     rig.pass(TICK_MS);
     assert!(rig.arrival().write.is_some());
     assert_eq!(rig.result(slot), "Stored");
+}
+
+#[test]
+fn a_set_whose_client_has_hung_up_is_removed_if_a_flush_overtakes_it() {
+    for (prefix, is_removed) in [(&b""[..], true), (b"other", false)] {
+        let mut rig = Rig::new();
+        let slot = rig.submit(SET);
+        let set = rig.arrival();
+        rig.pass(100);
+        rig.dispatch.hang_up(slot, rig.now);
+        rig.dispatch.submit_flush(prefix, rig.now, rig.now);
+        rig.answer(set, Outcome::Stored);
+        rig.pass(TICK_MS);
+        assert_eq!(rig.arrived.iter().any(Arrival::is_removal), is_removed);
+    }
+}
+
+#[test]
+fn a_set_whose_client_has_timed_out_is_remembered_across_a_crash() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(SET);
+    let set = rig.arrival();
+    rig.pass(100);
+    rig.dispatch.hang_up(slot, rig.now);
+    assert_eq!(rig.dispatch.pending().len(), 1);
+    rig.answer(set, Outcome::Stored);
+    assert!(rig.dispatch.pending().is_empty());
 }
 
 #[test]
