@@ -9,6 +9,7 @@ pub(crate) mod filler;
 pub(crate) mod incompatible_nodes;
 pub(crate) mod namespaces;
 pub(crate) mod network_faults;
+pub(crate) mod proxy;
 pub(crate) mod random;
 pub(crate) mod regions;
 pub(crate) mod requests;

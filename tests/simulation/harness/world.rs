@@ -231,6 +231,15 @@ fn address(node: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 1000 + node as u16))
 }
 
+pub(crate) fn client_address(node: usize) -> String {
+    format!("127.0.0.1:{}", node + 1)
+}
+
+/// The node with this [`client_address`].
+pub(crate) fn node_at(address: &str) -> usize {
+    usize::from(address.parse::<SocketAddr>().unwrap().port()) - 1
+}
+
 pub(crate) fn id(node: usize) -> NodeId {
     NodeId::from_name(&format!("node-{node}"))
 }
@@ -580,7 +589,7 @@ impl World {
         NodeInfo {
             name: format!("node-{number}").into(),
             generation,
-            client: "127.0.0.1:1".into(),
+            client: client_address(number).into(),
             zone: format!("zone-{}", number % self.zones).into(),
             state: if self.has_one_node() { NodeState::Serving } else { NodeState::Joining },
             serves_since: if self.has_one_node() { generation } else { 0 },

@@ -44,7 +44,7 @@ fn awaited_by(world: &World, node: usize) -> Vec<String> {
 }
 
 /// Tells only the first node.
-fn dismiss(world: &mut World, nodes: &[usize]) {
+pub(super) fn dismiss(world: &mut World, nodes: &[usize]) {
     let up = world.nodes[0].up.as_ref().unwrap();
     for &node in nodes {
         let member = MemberReport { node_id: id(node).to_string(), ..MemberReport::default() };

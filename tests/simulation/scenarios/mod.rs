@@ -26,6 +26,7 @@ pub(crate) mod old_values;
 pub(crate) mod owners_down;
 pub(crate) mod periodic_check;
 mod prefix_flush;
+mod proxies;
 mod regions;
 pub(crate) mod replica_reads;
 mod replugged;

@@ -5,11 +5,15 @@
 //! ignore errors and never retry. No write may be executed twice, and none may fail because of a single
 //! outage. A schedule that fails is shrunk to the events that it needs.
 //!
+//! Further [`applications`] run behind proxies, which have faults of their own.
+//!
 //! `SIMULATION_SCHEDULES=0..100` runs those seeds in place of the first few. With `SIMULATION_LOG`,
 //! `SIMULATION_KEY=changed-7` shows which nodes have that key when.
 //! `outages.rs` has the outages that have broken real clusters.
 
+mod applications;
 mod ledger;
+mod observations;
 mod one_shots;
 mod outages;
 mod player;
@@ -35,7 +39,7 @@ fn random_schedules_with_flash_keep_the_guarantees() {
 
 fn random_schedules(seeds: &str) -> impl Iterator<Item = Schedule> {
     let seeds = crate::range_from("SIMULATION_SCHEDULES", seeds);
-    seeds.map(|seed| Schedule::random(seed).with_applications())
+    seeds.map(|seed| Schedule::random(seed).with_applications().with_proxies())
 }
 
 fn check_all(schedules: impl Iterator<Item = Schedule>) {

@@ -7,7 +7,7 @@ use crate::harness::run::Plan;
 
 fn schedule(nodes: usize, events: Vec<Event>) -> Schedule {
     let plan = Plan { nodes, conditions: Conditions::Expiring, ..Plan::DEFAULT };
-    Schedule { seed: 0, plan, has_writes: true, has_applications: false, events }
+    Schedule { has_writes: true, ..Schedule::new(0, plan, events) }
 }
 
 fn each_alone(nodes: usize, for_ms: u64) -> Vec<Event> {

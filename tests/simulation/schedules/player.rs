@@ -1,13 +1,15 @@
 //! Takes a simulated cluster through a schedule.
 
+use super::applications::{Activity, Applications};
 use super::ledger::{CHANGED_KEYS, Ledger, copies_of, side_of};
+use super::observations::Circumstances;
 use super::one_shots::OneShots;
 use super::schedule::{Event, Outage, Schedule, What};
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::disk::DiskQuality;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
-use crate::harness::world::{World, id};
+use crate::harness::world::{Up, World, id};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster has to be whole again this long after the last fault.
@@ -24,6 +26,9 @@ const STOP_TIMEOUT_MS: u64 = 30_000;
 const BURST_MS: u64 = 12;
 const BURST_REQUESTS_PER_MS: usize = 4;
 
+/// An application may flush this long after a fault has begun: before anybody has noticed it, and after.
+const FLUSH_DELAYS_MS: [u64; 2] = [20, 6000];
+
 /// The guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Check {
@@ -31,6 +36,8 @@ pub(super) enum Check {
     NoLoss,
     AtMostOnce,
     NoError,
+    OneHolder,
+    NoStuckLock,
     Recovery,
 }
 
@@ -39,7 +46,10 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     let mut world = World::new(schedule.seed, &schedule.plan);
     wait_until_settled(&mut world, schedule.seed, "at the start");
     let ledger = Ledger::create(&mut world);
+    let applications = Applications::start(schedule, &world);
     let mut player = Player {
+        applications,
+        was_split: false,
         schedule,
         began_ms: world.now_ms(),
         world,
@@ -54,47 +64,41 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
         errors: BTreeSet::new(),
     };
     let ended_ms = player.run_faults();
-    let Player { mut world, ledger, mut one_shots, was_gentle, errors, .. } = player;
-    let ended_ms = wait_for_withdrawn_nodes(&mut world, ended_ms);
+    let ended_ms = player.wait_for_withdrawn_nodes(ended_ms);
+    let have_proxies_recovered =
+        schedule.proxies == 0 || player.finish_applications(ended_ms + RECOVERY_MS);
+    let Player { mut world, ledger, mut one_shots, mut applications, was_gentle, errors, .. } =
+        player;
     let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
     if !recovers(&mut world, schedule.events.iter().any(is_cut), ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
         return [(Check::Recovery, format!("not whole after {RECOVERY_MS} ms"))].into();
     }
+    if !have_proxies_recovered {
+        return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
+    }
+    applications.seen.audit(&mut world);
     let mut audit = ledger.audit(&mut world);
     let lost = one_shots.audit(&mut world);
     if was_gentle && !world.conditions.is_full() {
         audit.lost.extend(lost);
     }
+    if applications.seen.has_flushed_all() {
+        audit.lost.clear();
+    }
+    let mut violations = applications.seen.violations;
     let describe = |(check, keys): (Check, BTreeSet<String>)| {
         Some((check, format!("{} keys, such as {}", keys.len(), keys.last()?)))
     };
-    [
+    for (check, keys) in [
         (Check::NoOldValue, audit.old),
         (Check::NoLoss, audit.lost),
         (Check::AtMostOnce, one_shots.repeated),
         (Check::NoError, errors),
-    ]
-    .into_iter()
-    .filter_map(describe)
-    .collect()
-}
-
-/// A node that has withdrawn sits out its pause, which is never longer than the faults have lasted.
-/// Returns when the last fault or pause has ended.
-fn wait_for_withdrawn_nodes(world: &mut World, mut ended_ms: u64) -> u64 {
-    let deadline_ms = 2 * ended_ms;
-    while world.now_ms() < deadline_ms
-        && world
-            .nodes
-            .iter()
-            .flat_map(|node| &node.up)
-            .any(|up| !up.is_standalone() && up.controller.info().fitness.is_withdrawn())
-    {
-        world.step();
-        ended_ms = world.now_ms();
+    ] {
+        violations.entry(check).or_default().extend(keys);
     }
-    ended_ms
+    violations.into_iter().filter_map(describe).collect()
 }
 
 /// Whether all nodes serve, see each other, take writes and owe no removal by this time. After a partition,
@@ -131,11 +135,13 @@ struct Player<'a> {
     world: World,
     ledger: Ledger,
     filler: Filler,
+    applications: Applications,
     /// A node has one outage at a time.
     outages: BTreeMap<usize, (Outage, &'a Event)>,
     changes: Vec<Change>,
     /// Whether links have been cut, and the cluster has not settled since.
     is_split: bool,
+    was_split: bool,
     one_shots: OneShots,
     /// The events that have begun since the cluster was last whole and idle.
     recent_events: Vec<&'a Event>,
@@ -207,6 +213,19 @@ impl<'a> Player<'a> {
             if self.schedule.has_applications && events.iter().any(is_near) {
                 (0..BURST_REQUESTS_PER_MS).for_each(|_| self.begin_change(Purpose::OneShot));
             }
+            let activity =
+                if events.iter().any(is_near) { Activity::Burst } else { Activity::Usual };
+            self.step_applications(if now_ms < end_ms + HEALING_MS {
+                activity
+            } else {
+                Activity::None
+            });
+            let is_flush_due = |event: &Event| {
+                FLUSH_DELAYS_MS.iter().any(|delay_ms| event.at_ms + delay_ms == now_ms)
+            };
+            if events.iter().any(is_flush_due) {
+                self.applications.maybe_flush(&self.world);
+            }
             if now_ms.is_multiple_of(100) && self.is_idle() {
                 self.recent_events.clear();
             }
@@ -214,6 +233,53 @@ impl<'a> Player<'a> {
                 !self.world.cuts.is_empty() || self.is_split && !self.world.is_settled();
         }
         self.began_ms + end_ms
+    }
+
+    fn step_applications(&mut self, activity: Activity) {
+        self.was_split |= self.is_split;
+        let is_stall = |event: &&Event| matches!(event.what, What::Outage(_, Outage::Stall));
+        let is_short = |event: &&Event| event.for_ms < self.schedule.plan.grace_ms;
+        let is_calm = self.is_gentle()
+            && self.recent_events.iter().all(|event| is_stall(event) && is_short(event));
+        let may_lose_items = !self.was_gentle || self.world.conditions.is_full();
+        let circumstances =
+            Circumstances { was_split: self.was_split, may_lose_items, moves_items: !is_calm };
+        self.applications.seen.set_circumstances(circumstances);
+        self.applications.step(activity, &mut self.world);
+    }
+
+    /// Whether the proxies have cleaned up by this time, and then serve all their applications.
+    fn finish_applications(&mut self, deadline_ms: u64) -> bool {
+        self.applications.resolve_names(&self.world);
+        while self.world.now_ms() < deadline_ms {
+            for _ in 0..100 {
+                self.world.step();
+                self.step_applications(Activity::None);
+            }
+            if self.applications.are_idle()
+                && self.world.is_settled()
+                && self.applications.work_again(&mut self.world)
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// A node that has withdrawn sits out its pause, which is never longer than the faults have lasted.
+    /// Returns when the last fault or pause has ended.
+    fn wait_for_withdrawn_nodes(&mut self, mut ended_ms: u64) -> u64 {
+        let deadline_ms = 2 * ended_ms;
+        let is_withdrawn =
+            |up: &Up| !up.is_standalone() && up.controller.info().fitness.is_withdrawn();
+        while self.world.now_ms() < deadline_ms
+            && self.world.nodes.iter().flat_map(|node| &node.up).any(is_withdrawn)
+        {
+            self.world.step();
+            self.step_applications(Activity::None);
+            ended_ms = self.world.now_ms();
+        }
+        ended_ms
     }
 
     fn is_idle(&self) -> bool {
@@ -249,10 +315,13 @@ impl<'a> Player<'a> {
     }
 
     fn begin(&mut self, event: &'a Event) {
+        if let What::Proxy(proxy, fault) = &event.what {
+            return self.applications.begin_fault(*proxy, fault, event.for_ms, &self.world);
+        }
         self.recent_events.push(event);
         self.was_gentle &= self.is_gentle();
         match event.what {
-            What::Isolate(_) | What::Cut(_) => {}
+            What::Isolate(_) | What::Cut(_) | What::Proxy(..) => {}
             What::Outage(node, outage) => self.begin_outage(node, outage, event),
             What::Join => self.world.add_node(),
             What::Copies(copies) => self.world.change_copies(copies),
@@ -319,6 +388,7 @@ impl<'a> Player<'a> {
 
     fn update_cuts(&mut self, now_ms: u64) {
         let mut cuts = BTreeSet::new();
+        let mut of_proxies = Vec::new();
         for event in self
             .schedule
             .events
@@ -332,10 +402,12 @@ impl<'a> Player<'a> {
                         cuts.extend(side.iter().flat_map(|&node| [(node, other), (other, node)]));
                     }
                 }
+                What::Proxy(proxy, fault) => of_proxies.push((*proxy, fault)),
                 _ => {}
             }
         }
         self.world.set_cuts(&cuts);
+        self.applications.set_cuts(of_proxies.into_iter(), &self.world);
     }
 
     fn begin_change(&mut self, purpose: Purpose) {

@@ -1,5 +1,6 @@
 //! A cluster and the faults that it goes through, as plain data.
 
+use super::applications::Flushes;
 use crate::harness::conditions::Conditions;
 use crate::harness::disk::DiskQuality;
 use crate::harness::random::Random;
@@ -13,6 +14,9 @@ pub(super) struct Schedule {
     pub(super) has_writes: bool,
     /// Whether they also take locks, count, and write keys whose removal is pending.
     pub(super) has_applications: bool,
+    /// The number of proxies, each of which has an application behind it.
+    pub(super) proxies: usize,
+    pub(super) flushes: Flushes,
     pub(super) events: Vec<Event>,
 }
 
@@ -33,6 +37,19 @@ pub(super) enum What {
     Outage(usize, Outage),
     Join,
     Copies(u8),
+    Proxy(usize, ProxyFault),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum ProxyFault {
+    Stall,
+    Upgrade,
+    /// The proxy is killed, and comes back at once with its state file.
+    Crash,
+    /// Nothing arrives between it and these nodes.
+    Lose(Vec<usize>),
+    /// These nodes get its requests, but it doesn't get their replies.
+    Deaf(Vec<usize>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +71,12 @@ impl Event {
 }
 
 impl Schedule {
+    /// A schedule without any clients.
+    pub(super) fn new(seed: u64, plan: Plan, events: Vec<Event>) -> Self {
+        let flushes = Flushes::Nothing;
+        Self { seed, plan, has_writes: false, has_applications: false, proxies: 0, flushes, events }
+    }
+
     pub(super) fn random(seed: u64) -> Self {
         let random = &mut Random::new(seed);
         let plan = Plan {
@@ -84,7 +107,7 @@ impl Schedule {
             }
             at_ms += random.below(for_ms + 2000) as u64;
         }
-        Self { seed, plan, has_writes: random.below(5) > 0, has_applications: false, events }
+        Self { has_writes: random.below(5) > 0, ..Self::new(seed, plan, events) }
     }
 
     /// Adds more kinds of writes, and in half of the schedules a reason for them to fail.
@@ -99,6 +122,39 @@ impl Schedule {
             _ => {}
         }
         Self { has_applications: self.has_writes, ..self }
+    }
+
+    /// Adds two or three proxies, whose faults overlap with those of the nodes. Some clusters shrink to a single
+    /// node without flags.
+    pub(super) fn with_proxies(mut self) -> Self {
+        let random = &mut Random::new(self.seed.rotate_left(40));
+        if random.below(12) == 0 {
+            self.plan = Plan { nodes: 1, min_nodes_for_writes: 0, ..self.plan };
+            for event in self.events.iter_mut().filter(|event| !matches!(event.what, What::Join)) {
+                event.what = What::Outage(0, Outage::Stall);
+                event.for_ms %= 3000;
+            }
+        }
+        self.proxies = 2 + random.below(2);
+        self.flushes =
+            [Flushes::Nothing, Flushes::OwnPrefix, Flushes::OwnPrefix, Flushes::Everything]
+                [random.below(4)];
+        let joins = self.events.iter().filter(|event| matches!(event.what, What::Join)).count();
+        let nodes = self.plan.nodes + joins;
+        for event in self.events.clone() {
+            let mut at_ms = event.at_ms
+                + [0, random.below(event.for_ms as usize + 3000)][random.below(2)] as u64;
+            let proxy = random.below(self.proxies);
+            // One fault follows another, so that a proxy moves from side to side.
+            for _ in 0..random.below(4) {
+                let fault = draw_for_proxy(&event.what, nodes, random);
+                let ms_max = [1000, 5000, event.for_ms as usize + 1][random.below(3)];
+                let for_ms = 10 + random.below(ms_max) as u64;
+                self.events.push(Event { at_ms, for_ms, what: What::Proxy(proxy, fault) });
+                at_ms += [for_ms, random.below(for_ms as usize) as u64][random.below(2)];
+            }
+        }
+        self
     }
 
     /// Gives the nodes flash. Faulty disks come with tiny memory, and sound ones must not cost an item.
@@ -136,5 +192,23 @@ fn draw(kind: usize, plan: &Plan, random: &mut Random) -> Vec<What> {
         10 => outage(Outage::Drain),
         11 => vec![What::Join],
         _ => vec![What::Copies(2 + random.below(2) as u8)],
+    }
+}
+
+/// A fault of a proxy, during an event in a cluster of so many nodes.
+fn draw_for_proxy(during: &What, nodes: usize, random: &mut Random) -> ProxyFault {
+    let all = 0..nodes;
+    let lost: Vec<_> = match (during, random.below(4)) {
+        (What::Isolate(side), 0) => side.clone(),
+        (What::Isolate(side), 1 | 2) => all.filter(|node| !side.contains(node)).collect(),
+        (_, 0 | 1) => all.collect(),
+        _ => all.filter(|_| random.below(2) == 0).collect(),
+    };
+    match random.below(10) {
+        0 => ProxyFault::Stall,
+        1 => ProxyFault::Upgrade,
+        2 => ProxyFault::Crash,
+        3 | 4 => ProxyFault::Deaf(lost),
+        _ => ProxyFault::Lose(lost),
     }
 }
