@@ -182,6 +182,11 @@ impl Observations {
         self.flushes.iter().any(|flush| flush.owner.is_none())
     }
 
+    /// Whether a flush of all keys may have reached what was written at this time.
+    pub(super) fn may_have_flushed_all_of(&self, written_ms: u64) -> bool {
+        self.flushes.iter().any(|flush| flush.owner.is_none() && written_ms <= flush.reach_ms)
+    }
+
     pub(super) fn set_circumstances(&mut self, circumstances: Circumstances) {
         self.circumstances = circumstances;
         if circumstances.moves_items {

@@ -156,6 +156,7 @@ struct Change {
     purpose: Purpose,
     number: usize,
     node: usize,
+    began_ms: u64,
     client: Client,
 }
 
@@ -304,12 +305,14 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Whether an answer only says that the fate of a write is unknown, in an outage among faulty disks.
-    /// Those lose items moments after their write, so the next primary can't rule out that it has had this one.
-    fn may_have_forgotten(&self, answer: &str) -> bool {
+    /// Whether an answer only says that the fate of a write is unknown, in an outage among faulty disks or
+    /// during a flush. Both remove items moments after their write, so the next primary can't rule out that it has
+    /// had this one.
+    fn may_have_forgotten(&self, answer: &str, began_ms: u64) -> bool {
         let is_outage = |event: &&Event| matches!(event.what, What::Outage(..));
         let mut errors = answer.lines().filter(|line| line.contains("ERROR"));
-        self.schedule.plan.disks == Some(DiskQuality::Faulty)
+        (self.schedule.plan.disks == Some(DiskQuality::Faulty)
+            || self.applications.seen.may_have_flushed_all_of(began_ms))
             && self.recent_events.iter().any(is_outage)
             && errors.all(|line| line == "SERVER_ERROR write not acknowledged")
     }
@@ -421,7 +424,8 @@ impl<'a> Player<'a> {
             Purpose::OneShot => Some(self.one_shots.begin()),
         };
         let Some((number, request)) = next else { return };
-        let mut change = Change { purpose, number, node, client: Client::new(node) };
+        let began_ms = self.world.now_ms();
+        let mut change = Change { purpose, number, node, began_ms, client: Client::new(node) };
         match change.client.begin(&mut self.world, &request) {
             Some(result) => self.end_change(&change, &result),
             None => self.changes.push(change),
@@ -437,14 +441,18 @@ impl<'a> Player<'a> {
         }
     }
 
-    fn end_change(&mut self, &Change { purpose, number, node, .. }: &Change, result: &BatchResult) {
+    fn end_change(
+        &mut self,
+        &Change { purpose, number, node, began_ms, .. }: &Change,
+        result: &BatchResult,
+    ) {
         let is_victim = |event: &&Event| matches!(event.what, What::Outage(of, _) if of == node);
         if let BatchResult::Answer(answer) = result
             && answer.contains("ERROR")
             && self.schedule.plan.deadline_ms == Plan::DEFAULT.deadline_ms
             && self.is_gentle()
             && !self.recent_events.iter().any(is_victim)
-            && !self.may_have_forgotten(answer)
+            && !self.may_have_forgotten(answer, began_ms)
         {
             self.errors.insert(format!("{purpose:?} {number}: {answer:?}"));
         }
