@@ -19,7 +19,7 @@ use super::handler::DetachedHandler;
 use super::inbox::{ArrivingConnection, MovedConnection};
 use super::permits::TOO_MANY;
 use super::record::{CloseReason, ConnectionPhase, ConnectionSignal};
-use super::stream::{Stream, has_hung_up, has_input, poll_hung_up, poll_send, poll_sent};
+use super::stream::{Stream, has_hung_up, has_input, has_unread_bytes, poll_hung_up, poll_send, poll_sent};
 use super::suspended::{ResumedState, SuspendedConnection};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, FORWARDED_COPIES, Next, Output, Pause, Progress, SocketState};
@@ -248,7 +248,8 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
                 return Poll::Pending;
             }
             if self.handler.watches_for_hang_up() && poll_hung_up(self.stream.socket(), cx) {
-                self.handler.client_hung_up();
+                let is_buffered = self.buffers.as_ref().is_some_and(|own| !own.input.is_empty());
+                self.handler.client_hung_up(is_buffered || has_unread_bytes(self.stream.socket()));
             }
             let outcome = match self.step {
                 ConnectionStep::Close => return self.poll_close(cx),

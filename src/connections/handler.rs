@@ -43,8 +43,8 @@ pub trait ConnectionHandler {
     }
 
     /// Tells that it has. If the client has sent further input, that may only be noticed when the task is next
-    /// woken. It may still read.
-    fn client_hung_up(&mut self) {}
+    /// woken. It may still read. `has_more_input` says whether it has sent bytes that the handler has yet to use.
+    fn client_hung_up(&mut self, _has_more_input: bool) {}
 
     /// The size of the incomplete request in `input`, if its start tells that. The connection only
     /// asks when memory is short.

@@ -58,6 +58,11 @@ pub(super) fn has_input(socket: &TcpStream) -> bool {
     is_ready(socket, PollFlags::IN)
 }
 
+/// Like [`has_input`], but the end of the stream does not count.
+pub(super) fn has_unread_bytes(socket: &TcpStream) -> bool {
+    rustix::io::ioctl_fionread(socket).is_ok_and(|bytes| bytes > 0)
+}
+
 /// Whether tokio has heard that the client has closed its side, even if input is left.
 pub(super) fn has_hung_up(socket: &TcpStream) -> bool {
     let ready =

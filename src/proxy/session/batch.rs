@@ -190,10 +190,22 @@ impl ProxyBatch {
         }
     }
 
+    /// Whether the nodes have the requests.
+    #[inline]
+    pub(super) fn is_sent(&self) -> bool {
+        matches!(self.stage, BatchStage::Sent(_))
+    }
+
+    /// Drops all requests and replies. The writes that the nodes have already are finished all the same.
+    #[cold]
+    pub(super) fn discard(&mut self) {
+        *self = Self::default();
+    }
+
     /// Whether the nodes have a write whose client is still thought to be waiting.
     #[inline]
     pub(super) fn has_awaited_write(&self) -> bool {
-        self.has_writes && !self.has_hung_up && matches!(self.stage, BatchStage::Sent(_))
+        self.has_writes && !self.has_hung_up && self.is_sent()
     }
 
     /// Tells that the client has closed its side of the connection.

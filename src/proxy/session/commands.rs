@@ -56,6 +56,7 @@ pub(super) struct ErrandReply {
     pieces: Receiver<ReplyPiece>,
     next: Option<ReplyPiece>,
     is_watch: bool,
+    began: Timestamp,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -231,7 +232,14 @@ impl Errand {
             };
             let _ = sender.send(last).await;
         });
-        ErrandReply { pieces, next: None, is_watch }
+        ErrandReply { pieces, next: None, is_watch, began: thread.client().now() }
+    }
+
+    /// Carries out a flush whose client has gone. Any other errand is only good for its reply.
+    pub(super) fn start_unawaited(self, thread: &ProxyThread) {
+        if matches!(self, Self::Flush { .. }) {
+            drop(self.start(thread));
+        }
     }
 }
 
@@ -312,6 +320,15 @@ impl ErrandReply {
             self.next = Some(piece.unwrap_or(ReplyPiece::Abort));
         }
         self.next.is_some()
+    }
+
+    pub(super) fn began(&self) -> Timestamp {
+        self.began
+    }
+
+    /// Ends the reply here.
+    pub(super) fn discard(&mut self) {
+        self.next = Some(ReplyPiece::End);
     }
 
     pub(super) fn take_piece(&mut self) -> Option<ReplyPiece> {

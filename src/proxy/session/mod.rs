@@ -37,7 +37,7 @@ use tracing::warn;
 /// The hashes of keys only tell them apart within a batch. The client places keys by the ring's own seed.
 const SEED: u64 = 0;
 
-/// A client that hangs up sooner than this while it waits for memory has not timed out, but wants no reply.
+/// A client that hangs up sooner than this while it waits has not timed out, but wants no reply.
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 /// Handles the requests of one connection.
@@ -50,6 +50,7 @@ pub struct ProxySession {
     gate: Option<Box<Gate>>,
     pressure: Pressure,
     late: LateWrites,
+    presence: ClientPresence,
     /// Whether the input that is left has waited for a batch that failed.
     is_overdue: bool,
     /// Whether the socket has input that may have waited for long.
@@ -66,6 +67,17 @@ enum LateWrites {
     NextBatch,
     /// It has hung up.
     All,
+}
+
+/// Whether the client still listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClientPresence {
+    Connected,
+    /// It has closed its side of the connection, but may still read.
+    HungUp,
+    /// It has timed out with requests that had yet to begin, and may have gone on through another connection. So
+    /// the rest of its input is only read for what it outdates, at once and without any reply.
+    Gone,
 }
 
 /// Where a session stands in its input.
@@ -89,6 +101,7 @@ struct DetachedProxySession {
     place: InputPlace,
     gate: Option<Box<Gate>>,
     late: LateWrites,
+    presence: ClientPresence,
     is_overdue: bool,
     has_backlog: bool,
     large_head: Option<Vec<u8>>,
@@ -126,6 +139,7 @@ impl ProxySession {
             gate,
             pressure: Pressure::None,
             late: LateWrites::None,
+            presence: ClientPresence::Connected,
             is_overdue: false,
             has_backlog: false,
             large_head: None,
@@ -159,6 +173,9 @@ impl ProxySession {
 
     #[inline]
     fn end_batch(&mut self, mut batch: Box<ProxyBatch>, next: Next) {
+        if self.presence == ClientPresence::Gone {
+            batch.discard();
+        }
         batch.send(
             &self.thread,
             if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual },
@@ -458,6 +475,10 @@ impl ProxySession {
         match plan {
             CommandPlan::Done => Step::Done(used),
             CommandPlan::Close => Step::Close(used),
+            CommandPlan::Errand(errand) if self.presence == ClientPresence::Gone => {
+                errand.start_unawaited(&self.thread);
+                Step::Done(used)
+            }
             CommandPlan::Errand(_) if batch.has_requests() || !batch.local_replies().is_empty() => {
                 Step::FlushReplies(0)
             }
@@ -507,12 +528,37 @@ impl ConnectionHandler for ProxySession {
 
     #[inline]
     fn watches_for_hang_up(&self) -> bool {
-        matches!(&self.awaited, AwaitedReply::Batch(batch, _) if batch.has_awaited_write())
+        let is_connected = self.presence == ClientPresence::Connected;
+        match &self.awaited {
+            AwaitedReply::None => false,
+            AwaitedReply::Batch(batch, _) => {
+                batch.has_awaited_write() || is_connected && batch.is_sent()
+            }
+            AwaitedReply::Errand(reply) => is_connected && reply.meanwhile() == Next::Wait,
+        }
     }
 
-    fn client_hung_up(&mut self) {
-        if let AwaitedReply::Batch(batch, _) = &mut self.awaited {
-            batch.hang_up();
+    fn client_hung_up(&mut self, has_more_input: bool) {
+        let began = match &mut self.awaited {
+            AwaitedReply::None => return,
+            AwaitedReply::Batch(batch, _) => {
+                batch.hang_up();
+                batch.now()
+            }
+            AwaitedReply::Errand(reply) => reply.began(),
+        };
+        let is_news = std::mem::replace(&mut self.presence, ClientPresence::HungUp)
+            == ClientPresence::Connected;
+        let has_timed_out =
+            is_news && self.thread.client().now().since(began) >= CLIENT_TIMEOUT_MIN;
+        if has_timed_out && (has_more_input || self.large_head.is_some()) {
+            self.presence = ClientPresence::Gone;
+            self.late = LateWrites::All;
+            match &mut self.awaited {
+                AwaitedReply::Batch(batch, _) => batch.discard(),
+                AwaitedReply::Errand(reply) => reply.discard(),
+                AwaitedReply::None => {}
+            }
         }
     }
 
@@ -612,6 +658,7 @@ impl ConnectionHandler for ProxySession {
             place: self.place,
             gate: self.gate.take(),
             late: self.late,
+            presence: self.presence,
             is_overdue: self.is_overdue,
             has_backlog: self.has_backlog,
             large_head: self.large_head.take(),
@@ -624,6 +671,7 @@ impl ConnectionHandler for ProxySession {
         self.place = session.place;
         self.gate = session.gate;
         self.late = session.late;
+        self.presence = session.presence;
         self.is_overdue = session.is_overdue;
         self.has_backlog = session.has_backlog;
         self.large_head = session.large_head;

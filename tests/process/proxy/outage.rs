@@ -127,6 +127,28 @@ fn a_client_that_gives_up_leaves_no_lock_and_reads_no_old_value() {
 }
 
 #[test]
+fn the_writes_that_a_client_has_queued_before_it_gave_up_do_not_follow_its_next_ones() {
+    let cluster = Cluster::builder().nodes(1).start();
+    let proxy = Proxy::builder(cluster[0].address()).flags("--deadline 60s").start();
+    store_all(&mut cluster[0].connect(), &["page", "a:1", "kept"], "old");
+    proxy.wait_until_using(1);
+    cluster[0].stall();
+    // The first request holds up the others, because the second has the same key.
+    let queued = get("page") + &set("page", "first") + "add lock 0 0 1\r\n1\r\nflush_prefix a:\r\n";
+    let clients = send_each(&proxy, &[&queued]);
+    // This is the client's timeout.
+    thread::sleep(Duration::from_millis(200));
+    drop(clients);
+    wait_until("the proxy has read the rest", || proxy.count("removals_pending") == 2);
+    let mut client = proxy.connect();
+    client.ask(&get("page a:1"), MISS);
+
+    cluster[0].signal("CONT");
+    proxy.wait_for_removals();
+    cluster[0].connect().ask(&get("page lock a:1 kept"), &hit("kept", "old"));
+}
+
+#[test]
 fn a_client_that_waits_through_a_stall_of_the_proxy_is_served() {
     let cluster = Cluster::builder().nodes(1).start();
     let proxy = Proxy::builder(cluster[0].address()).start();
