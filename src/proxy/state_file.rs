@@ -198,6 +198,10 @@ impl StateJournal for StateFile {
         ringcached_os::since_boot().as_millis() as u64
     }
 
+    fn is_complete(&self) -> bool {
+        self.health.is_complete()
+    }
+
     fn append(&mut self, records: &[u8]) {
         if let Err(why) = self.try_append(records) {
             self.record_error(&why);

@@ -100,6 +100,9 @@ pub trait StateJournal: Send {
     /// Replaces all batches by this one. It is empty if there is nothing to remember.
     fn replace(&mut self, records: &[u8]);
 
+    /// Whether it has everything. If a write has failed, it is soon given a new snapshot.
+    fn is_complete(&self) -> bool;
+
     /// Reads a clock that never jumps, and that the successor has too.
     fn now_ms(&self) -> u64;
 }
@@ -360,6 +363,13 @@ impl ClusterClient {
         let mut guard = self.dispatch();
         guard.set_journaling(journal.is_some());
         guard.state.journal = journal;
+    }
+
+    fn repair_journal(&self) {
+        let mut guard = self.dispatch();
+        if guard.state.journal.as_ref().is_some_and(|journal| !journal.is_complete()) {
+            guard.set_journaling(true);
+        }
     }
 
     fn ring(&self) -> Option<Ring> {

@@ -40,6 +40,9 @@ const CONNECT_TIME_MIN: Duration = Duration::from_secs(2);
 const REFRESH_PERIOD: Duration = Duration::from_secs(5);
 const SEARCH_PERIOD: Duration = Duration::from_millis(500);
 
+/// How often a journal is written anew while that fails.
+const JOURNAL_REPAIR_PERIOD: Duration = Duration::from_secs(2);
+
 /// The shortest pause between two readings of the ring.
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -51,7 +54,20 @@ impl ClusterClient {
     /// any runtime.
     pub async fn run(&self) {
         self.dispatch().reset_links(self.now());
-        tokio::join!(self.keep_links(), self.tick(), self.follow_ring(), self.follow_names());
+        tokio::join!(
+            self.keep_links(),
+            self.tick(),
+            self.follow_ring(),
+            self.follow_names(),
+            self.keep_journal()
+        );
+    }
+
+    async fn keep_journal(&self) {
+        loop {
+            sleep(JOURNAL_REPAIR_PERIOD).await;
+            self.repair_journal();
+        }
     }
 
     /// Has a task for each peer, until that is no longer wanted.

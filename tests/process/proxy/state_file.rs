@@ -171,5 +171,7 @@ fn the_proxy_goes_on_if_it_cannot_write_the_file() {
     assert_fails(&mut proxy.connect(), "delete k\r\n");
     proxy.wait_for_log("cannot write the state file");
     assert!(proxy.count("state_file_errors") > 0);
+    fs::remove_dir(cluster.folder().join("state.new")).unwrap();
+    proxy.wait_for_log("is up to date again");
     end_outage(&mut cluster, &proxy, "k", "kept");
 }
