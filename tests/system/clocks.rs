@@ -4,11 +4,13 @@
 use crate::support::cluster::{Cluster, listed, wait_until_all_serve};
 use crate::support::folder::Folder;
 use crate::support::node::Node;
+use crate::support::proxy::Proxy;
 use crate::support::wait::wait_until;
 use crate::tools::missing;
 use std::fs;
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::thread;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const KEYS: usize = 60;
 
@@ -105,4 +107,28 @@ fn a_node_whose_clock_was_never_set_joins() {
     }
     wait_until_all_serve(&cluster);
     write_and_read(&cluster, 1);
+}
+
+#[test]
+fn a_pending_removal_works_after_a_warm_restart_with_an_earlier_clock() {
+    let clock = Clock::ahead_by(0);
+    let mut cluster = Cluster::builder().warm_file().start();
+    clock.start_node(&mut cluster, 0);
+    let proxy = Proxy::builder(cluster[0].address()).start();
+    proxy.wait_until_using(1);
+    let mut client = proxy.connect();
+    for key in ["deleted", "a:flushed", "kept"] {
+        client.ask(&format!("set {key} 0 0 1\r\n1\r\n"), "STORED\r\n");
+    }
+    cluster.pop().stop();
+    proxy.wait_until_using(0);
+    assert!(client.request("delete deleted\r\n").unwrap().starts_with("SERVER_ERROR"));
+    assert!(client.request("flush_prefix a:\r\n").unwrap().starts_with("SERVER_ERROR"));
+    // The outage has to be longer than the margin of a late removal.
+    thread::sleep(Duration::from_millis(500));
+
+    clock.set_ahead_by(-3600);
+    clock.start_node(&mut cluster, 0);
+    proxy.wait_for_removals();
+    cluster[0].connect().ask("get deleted a:flushed kept\r\n", "VALUE kept 0 1\r\n1\r\nEND\r\n");
 }

@@ -4,6 +4,7 @@
 //! Every change is a [`LedgerChange`], which can be encoded and applied again. A snapshot is a list of them too, so
 //! a state file and an upgrade need no format of their own.
 
+use super::clock::ClockHistory;
 use super::pending::{KeyCleanup, PendingFlush, PendingList};
 use super::side::{NodeView, Sides};
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
@@ -29,6 +30,7 @@ pub(super) struct Ledger {
     /// What has to become pending if the client moves to another side.
     one_sided: PendingList,
     sides: Sides,
+    clock: ClockHistory,
     /// The seed of the cluster's ring, once it is known.
     cluster: Option<u64>,
     /// When records were restored whose cluster has yet to be compared with the real one.
@@ -59,6 +61,7 @@ pub enum JournalUpdate {
 struct BatchHead {
     format: u8,
     cluster: Option<u64>,
+    clock: ClockHistory,
     /// One moment by the client's clock, and by one that its successor has too.
     now_ms: u64,
     shared_ms: u64,
@@ -91,6 +94,15 @@ impl Ledger {
 
     pub(super) fn sides(&self) -> &Sides {
         &self.sides
+    }
+
+    pub(super) fn clock(&self) -> ClockHistory {
+        self.clock
+    }
+
+    /// It is saved with the next change of anything else.
+    pub(super) fn clock_mut(&mut self) -> &mut ClockHistory {
+        &mut self.clock
     }
 
     pub(super) fn add(&mut self, list: List, key: &[u8], cleanup: KeyCleanup) {
@@ -237,8 +249,13 @@ impl Ledger {
 
     fn batch_head(&self, now: Timestamp, shared_ms: u64) -> Vec<u8> {
         let mut batch = Vec::new();
-        let head =
-            BatchHead { format: FORMAT, cluster: self.cluster, now_ms: now.unix_ms(), shared_ms };
+        let head = BatchHead {
+            format: FORMAT,
+            cluster: self.cluster,
+            clock: self.clock,
+            now_ms: now.unix_ms(),
+            shared_ms,
+        };
         encode(&head, &mut batch);
         batch
     }
@@ -280,6 +297,7 @@ impl Ledger {
             }
             None => now.unix_ms().saturating_add(ms.saturating_sub(head.now_ms)),
         };
+        self.clock.adopt(head.clock, head.now_ms, convert);
         while let Some(mut change) = decode::<LedgerChange<'_>>(&mut batch) {
             match &mut change {
                 LedgerChange::Add(_, key, _) if Key::new(key).is_err() => return,

@@ -15,6 +15,7 @@
 //!
 //! All state is behind one lock, which is never held while anything waits.
 
+mod clock;
 mod dispatch;
 mod hot;
 mod ledger;

@@ -295,6 +295,10 @@ impl<'a, R: Read> Reading<'a, R> {
             self.read_in.expired += is_item;
             return forget();
         }
+        // If the clock has been set back, a late removal must not take the item for a newer one.
+        let age_ms = copied.body.map_or(0, |body| body.age_ms.into());
+        let created_ms = copied.version.unix_ms().saturating_sub(age_ms);
+        self.store.versions().observe_time(Timestamp::from_unix_ms(created_ms), now);
         let outcome = match (extent, self.flash) {
             (None, _) => replica.merge(key, now, &copied),
             (Some(extent), Some(flash)) => flash.restore(key, now, &copied, extent),

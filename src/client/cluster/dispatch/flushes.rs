@@ -1,8 +1,9 @@
 //! Sees a flush through. Only its first attempt removes all that the nodes have at that moment. Every other one
 //! names the time at which the flush was accepted, so it spares what applications have created since.
 
-use super::{Dispatch, KeptWaker};
-use crate::cluster::ledger::List;
+use super::{CALLER_TIMEOUT_MS_MIN, Dispatch, KeptWaker};
+use crate::cluster::clock::ClockHistory;
+use crate::cluster::ledger::{Ledger, List};
 use crate::cluster::peer::{ClockOffset, LinkJob, LinkKind};
 use crate::cluster::pending::PendingFlush;
 use ringcached_protocol::item::Timestamp;
@@ -41,6 +42,8 @@ pub(super) struct OpenFlush {
     retry_at: Timestamp,
     /// Whether a node may have executed it, or it is late for another reason.
     is_repeated: bool,
+    /// When it goes on the pending list, because its caller may have given up. None once it is there.
+    pending_at: Option<Timestamp>,
     caller: FlushCaller,
 }
 
@@ -63,8 +66,16 @@ impl Dispatch {
             self.orphans.overtake_all(prefix);
         }
         let caller = FlushCaller::Waiting(KeptWaker::default());
-        let open =
-            OpenFlush { flush, deadline, asked: None, retry_at: now, is_repeated: false, caller };
+        let pending_at = Some(now.after_ms(CALLER_TIMEOUT_MS_MIN));
+        let open = OpenFlush {
+            flush,
+            deadline,
+            asked: None,
+            retry_at: now,
+            is_repeated: false,
+            pending_at,
+            caller,
+        };
         self.open_flush(open, now)
     }
 
@@ -87,7 +98,7 @@ impl Dispatch {
         if let FlushCaller::Answered(_) = std::mem::replace(&mut open.caller, FlushCaller::None) {
             self.flushes.remove(&serial);
         } else {
-            self.ledger.add_flush(List::Pending, open.flush.clone(), now);
+            open.make_pending(&mut self.ledger, now);
         }
     }
 
@@ -124,8 +135,15 @@ impl Dispatch {
             let retry_at = now.after_ms(REPEAT_PAUSE_MS);
             let deadline = retry_at.after_ms(self.policy.deadline_ms + REPEAT_EXTRA_MS);
             let caller = FlushCaller::None;
-            let open =
-                OpenFlush { flush, deadline, asked: None, retry_at, is_repeated: true, caller };
+            let open = OpenFlush {
+                flush,
+                deadline,
+                asked: None,
+                retry_at,
+                is_repeated: true,
+                pending_at: None,
+                caller,
+            };
             self.open_flush(open, now);
         }
     }
@@ -137,6 +155,9 @@ impl Dispatch {
         };
         if now >= open.deadline || is_hopeless && open.asked.is_none() {
             return self.end_flush(serial, FlushOutcome::Pending, now);
+        }
+        if open.pending_at.is_some_and(|at| now >= at) {
+            open.make_pending(&mut self.ledger, now);
         }
         if open.asked.is_some() || now < open.retry_at {
             return;
@@ -166,7 +187,8 @@ impl Dispatch {
         now: Timestamp,
     ) {
         let Some(open) = self.flushes.get(&serial).filter(|open| open.is_open()) else { return };
-        let is_awaited = matches!(open.caller, FlushCaller::Waiting(_));
+        // On the list, it may have taken the place of an earlier flush, so only a lasting refusal ends it.
+        let is_new = open.pending_at.is_some();
         let refused = |line: &str| FlushOutcome::Refused(line.trim_ascii_end().to_owned());
         let outcome = match result {
             MuxResult::Done(_)
@@ -178,8 +200,8 @@ impl Dispatch {
                 }
                 FlushOutcome::Done
             }
-            MuxResult::Denied(line) if is_awaited => refused(line),
-            MuxResult::RateLimited if is_awaited => {
+            MuxResult::Denied(line) if is_new => refused(line),
+            MuxResult::RateLimited if is_new => {
                 refused(&String::from_utf8_lossy(reply::TOO_MANY_REQUESTS))
             }
             MuxResult::Denied(line) if !line.starts_with("SERVER_ERROR") => {
@@ -194,16 +216,15 @@ impl Dispatch {
 
     fn end_flush(&mut self, serial: u64, outcome: FlushOutcome, now: Timestamp) {
         let Some(open) = self.flushes.get_mut(&serial) else { return };
+        if outcome == FlushOutcome::Pending {
+            open.make_pending(&mut self.ledger, now);
+        } else if open.pending_at.is_none() {
+            self.ledger.finish_flush(open.flush.write, now);
+        }
         let FlushCaller::Waiting(waker) = &mut open.caller else {
-            if outcome != FlushOutcome::Pending {
-                self.ledger.finish_flush(open.flush.write, now);
-            }
             self.flushes.remove(&serial);
             return;
         };
-        if outcome == FlushOutcome::Pending {
-            self.ledger.add_flush(List::Pending, open.flush.clone(), now);
-        }
         waker.wake();
         open.caller = FlushCaller::Answered(outcome);
     }
@@ -214,17 +235,24 @@ impl OpenFlush {
         !matches!(self.caller, FlushCaller::Answered(_))
     }
 
+    fn make_pending(&mut self, ledger: &mut Ledger, now: Timestamp) {
+        if self.pending_at.take().is_some() {
+            ledger.add_flush(List::Pending, self.flush.clone(), now);
+        }
+    }
+
     /// The next attempt, for a node with this clock.
     pub(super) fn attempt(
         &mut self,
         number: u32,
         clock: ClockOffset,
+        history: ClockHistory,
         now: Timestamp,
     ) -> MuxFlush<'_> {
         let due = Timestamp::from_unix_ms(self.flush.due_ms);
         let is_repeated = std::mem::replace(&mut self.is_repeated, true);
         let timing = if is_repeated && due <= now {
-            FlushTiming::Late(clock.latest(due))
+            FlushTiming::Late(clock.latest(history.accepted(self.flush.due_ms)))
         } else {
             FlushTiming::After(due.since(now).as_millis() as u64)
         };

@@ -1,6 +1,7 @@
 //! Turns requests into frames for a link, and the frames of a node into answers and news.
 
 use super::{Dispatch, DispatchCounts, RequestProgress, batch_of, removal_of};
+use crate::cluster::clock::ClockHistory;
 use crate::cluster::peer::{
     ClockOffset, LinkJob, LinkKind, NodeContact, NodePeer, OpenContact, SentRequest,
 };
@@ -73,7 +74,8 @@ impl Dispatch {
                     {
                         let number =
                             link.record_sent(SentRequest { job, room_bytes: 0, cleanup: None });
-                        MuxRequest::Flush(open.attempt(number, clock, now)).write_head(0, out);
+                        MuxRequest::Flush(open.attempt(number, clock, self.ledger.clock(), now))
+                            .write_head(0, out);
                         previous = None;
                     }
                     continue;
@@ -85,7 +87,7 @@ impl Dispatch {
             let mut request = batch.requests.request(at.number);
             let write = if let Some(cleanup) = cleanup {
                 request = removal_of(request.key);
-                Some(attempt_at(cleanup, clock))
+                Some(attempt_at(cleanup, clock, self.ledger.clock()))
             } else {
                 progress.next_attempt(request.reads(), clock, now, &mut self.counts)
             };
@@ -175,7 +177,7 @@ impl Dispatch {
         self.room_bytes += sent.room_bytes;
         match sent.job {
             LinkJob::Item(at) => {
-                self.take_result((peer, kind), at, sent.cleanup, result, body, now)?
+                self.take_result((peer, kind), at, sent.cleanup, result, body, now)?;
             }
             LinkJob::Flush(serial) => self.take_flush_result(peer, serial, result, now),
         }
@@ -258,11 +260,11 @@ impl RequestProgress {
     }
 }
 
-fn attempt_at(cleanup: KeyCleanup, clock: ClockOffset) -> MuxWrite {
+fn attempt_at(cleanup: KeyCleanup, clock: ClockOffset, history: ClockHistory) -> MuxWrite {
     let attempt = match cleanup.kind {
-        CleanupKind::Removal => MuxAttempt::Removal {
-            accepted_ms: clock.latest(Timestamp::from_unix_ms(cleanup.at_ms)),
-        },
+        CleanupKind::Removal => {
+            MuxAttempt::Removal { accepted_ms: clock.latest(history.accepted(cleanup.at_ms)) }
+        }
         CleanupKind::Undo { first_sent_ms } => MuxAttempt::Undo { first_sent_ms },
     };
     MuxWrite { id: cleanup.write, attempt }

@@ -748,6 +748,7 @@ impl Dispatch {
         if has_changed || has_unusable && now >= self.side_chosen_at.after_ms(SIDE_REVIEW_MS) {
             self.choose_side(now);
         }
+        self.follow_clock(now);
         // After a stall of this process, the answers that have arrived in time are still to be read.
         self.was_tick_late = elapsed_ms > 3 * TICK_MS && !self.was_tick_late;
         if !self.was_tick_late {
@@ -790,7 +791,6 @@ impl Dispatch {
                 self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
             } else if let BatchCaller::Waiting(waker) = &mut batch.caller
                 && now >= batch.accepted.after_ms(CALLER_TIMEOUT_MS_MIN)
-                && !batch.requests.request(at.number).reads()
             {
                 // Behind pipelined input, a connection only notices a hang-up when it is woken.
                 waker.wake();
@@ -853,7 +853,18 @@ impl Dispatch {
         }
         self.is_stranded = is_stranded;
         self.peers.use_side(side, self.ledger.sides(), now);
+        self.follow_clock(now);
         self.advance_all(now);
+    }
+
+    fn follow_clock(&mut self, now: Timestamp) {
+        let clocks = self.peers.usable().filter_map(|peer| peer.open()?.clock());
+        let bounds = clocks.map(|clock| (clock.earliest(now), clock.latest(now)));
+        if let Some((earliest_ms, latest_ms)) =
+            bounds.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)))
+        {
+            self.ledger.clock_mut().observe(earliest_ms..=latest_ms, now);
+        }
     }
 
     /// Ends all requests, and returns a batch of records with which another process can go on.

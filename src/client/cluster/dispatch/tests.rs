@@ -570,6 +570,20 @@ fn a_failed_flush_is_repeated_through_another_node_with_the_time_of_its_acceptan
 }
 
 #[test]
+fn the_keys_of_a_slow_flush_miss_because_its_client_may_have_given_up() {
+    let mut rig = Rig::new();
+    let serial = rig.dispatch.submit_flush(b"", rig.now, rig.now);
+    rig.carry();
+    let flush = rig.arrival();
+    rig.pass(100);
+    let get = rig.submit(GET);
+    assert_eq!(rig.result(get), "NotFound");
+    rig.answer(flush, Outcome::Deleted);
+    assert_eq!(rig.dispatch.poll_flush(serial, Waker::noop()), Poll::Ready(FlushOutcome::Done));
+    assert!(!rig.dispatch.has_work());
+}
+
+#[test]
 fn writes_go_on_while_a_flush_is_pending_but_do_not_build_on_what_it_covers() {
     let mut rig = Rig::new();
     rig.dispatch.submit_flush(b"k", rig.now, rig.now);

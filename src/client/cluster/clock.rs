@@ -1,0 +1,80 @@
+//! Notices when the nodes' clock has been set back.
+//!
+//! A late removal names the time at which its write was accepted, and the client works that out from how long ago
+//! that was. While any node runs, their clock never goes back. But after a restart of all of them it may have lost
+//! time, and the items from their warm files would then look newer than the write.
+
+use bincode::{Decode, Encode};
+use ringcached_protocol::item::Timestamp;
+use std::ops::RangeInclusive;
+
+/// The nodes' clocks differ by less than this, and a late removal has a margin for it.
+const TOLERANCE_MS: i64 = 25;
+
+/// What a client remembers of the nodes' clock. Times are by its own.
+#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
+pub(super) struct ClockHistory {
+    /// The least by which it was last ahead of the client's.
+    lead_ms: Option<i64>,
+    /// When it was last found to have been set back.
+    set_back_ms: Option<u64>,
+}
+
+impl ClockHistory {
+    /// Records that the nodes' clock shows a time in this range.
+    pub(super) fn observe(&mut self, nodes_ms: RangeInclusive<u64>, now: Timestamp) {
+        let lead_of = |ms: u64| ms.wrapping_sub(now.unix_ms()) as i64;
+        let before = self.lead_ms.replace(lead_of(*nodes_ms.start()));
+        if before.is_some_and(|ms| lead_of(*nodes_ms.end()) < ms.saturating_sub(TOLERANCE_MS)) {
+            self.set_back_ms = Some(now.unix_ms());
+        }
+    }
+
+    /// The time to name for a write that was accepted at this one. A later time only removes more.
+    pub(super) fn accepted(self, ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms.max(self.set_back_ms.unwrap_or_default()))
+    }
+
+    /// Takes over the record that another process has made at `then_ms`. `convert` translates its times.
+    pub(super) fn adopt(&mut self, other: Self, then_ms: u64, convert: impl Fn(u64) -> u64) {
+        let shift_ms = convert(then_ms).wrapping_sub(then_ms) as i64;
+        self.lead_ms = other.lead_ms.map(|ms| ms.saturating_sub(shift_ms)).or(self.lead_ms);
+        self.set_back_ms = self.set_back_ms.max(other.set_back_ms.map(convert));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
+    #[test]
+    fn a_write_counts_as_accepted_when_the_clock_was_found_to_have_lost_time() {
+        for (nodes_ms, accepted_ms) in [
+            (13_000..=13_002, 2000),
+            (9000..=14_000, 2000),
+            (50_000..=50_002, 2000),
+            (11_000..=11_002, 4000),
+        ] {
+            let mut clock = ClockHistory::default();
+            clock.observe(10_000..=10_002, at(1000));
+            clock.observe(nodes_ms, at(4000));
+            assert_eq!([2000, 5000].map(|ms| clock.accepted(ms)), [at(accepted_ms), at(5000)]);
+        }
+    }
+
+    #[test]
+    fn a_successor_with_another_clock_notices_it_too() {
+        for (nodes_ms, accepted_ms) in [(13_000, 72_000), (11_000, 74_000)] {
+            let mut first = ClockHistory::default();
+            first.observe(10_000..=10_000, at(1000));
+            let mut second = ClockHistory::default();
+            second.adopt(first, 2000, |ms| ms + 70_000);
+            second.observe(nodes_ms..=nodes_ms, at(74_000));
+            assert_eq!(second.accepted(72_000), at(accepted_ms));
+        }
+    }
+}
