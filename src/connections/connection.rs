@@ -19,7 +19,9 @@ use super::handler::DetachedHandler;
 use super::inbox::{ArrivingConnection, MovedConnection};
 use super::permits::TOO_MANY;
 use super::record::{CloseReason, ConnectionPhase, ConnectionSignal};
-use super::stream::{Stream, has_hung_up, has_input, has_unread_bytes, poll_hung_up, poll_send, poll_sent};
+use super::stream::{
+    Stream, has_hung_up, has_input, has_unread_bytes, poll_hung_up, poll_send, poll_sent,
+};
 use super::suspended::{ResumedState, SuspendedConnection};
 use super::worker_state::ConnectionSlot;
 use super::{ConnectionHandler, FORWARDED_COPIES, Next, Output, Pause, Progress, SocketState};
