@@ -192,7 +192,10 @@ impl Applications {
             10..=11 => Operation::Append { owner: other, key },
             12 => Operation::Append { owner: number, key },
             13 => Operation::Keep { owner: other, value: self.seen.next_value() },
-            _ => Operation::Lock { lock: self.random.below(LOCKS), value: self.seen.next_value() },
+            _ => Operation::Lock {
+                lock: self.seen.lock_for(self.random.below(LOCKS)),
+                value: self.seen.next_value(),
+            },
         }
     }
 

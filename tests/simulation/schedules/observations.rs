@@ -173,6 +173,12 @@ impl Observations {
         self.last_value
     }
 
+    /// The lock that stands for this one. One that may have been left behind is replaced, because nothing that
+    /// happens to it afterwards could be judged.
+    pub(super) fn lock_for(&self, first: usize) -> usize {
+        (first..).step_by(LOCKS).find(|lock| !self.excused_locks.contains(lock)).unwrap()
+    }
+
     /// The requests that have failed so far.
     pub(super) fn failures(&self) -> u64 {
         self.failures
@@ -357,9 +363,10 @@ impl Observations {
                 self.report(Check::NoOldValue, format!("{name}, at the end"));
             }
         }
-        let names: Vec<_> = (0..LOCKS).map(|lock| Operation::Unlock { lock }.key(0)).collect();
-        for (lock, (seen, name)) in read(&names).into_iter().zip(names).enumerate() {
-            if seen != Seen::Nothing && !self.excused_locks.contains(&lock) {
+        let name = |first| Operation::Unlock { lock: self.lock_for(first) }.key(0);
+        let names: Vec<_> = (0..LOCKS).map(name).collect();
+        for (seen, name) in read(&names).into_iter().zip(names) {
+            if seen != Seen::Nothing {
                 self.report(Check::NoStuckLock, name);
             }
         }
