@@ -1,6 +1,7 @@
 //! Commands that concern no item. The proxy answers those about itself, finishes flushes as it does writes,
 //! and passes the rest on to one of the nodes.
 
+use super::CLIENT_TIMEOUT_MIN;
 use crate::figures;
 use crate::thread::ProxyThread;
 use ringcached_access::decoded_prefix;
@@ -56,7 +57,6 @@ pub(super) struct ErrandReply {
     pieces: Receiver<ReplyPiece>,
     next: Option<ReplyPiece>,
     is_watch: bool,
-    began: Timestamp,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -217,7 +217,7 @@ impl Errand {
                     let outcome = tokio::select! {
                         biased;
                         outcome = client.flush(&prefix, due) => outcome,
-                        () = sender.closed() => return,
+                        () = until_unwanted(&sender) => return,
                     };
                     let reply = flush_reply(&outcome, &format);
                     let _ = sender.send(ReplyPiece::Bytes(reply)).await;
@@ -225,14 +225,14 @@ impl Errand {
                 }
                 Self::Pass { request, header } => tokio::select! {
                     last = pass(&client, &request, header, deadline, &sender) => last,
-                    () = sender.closed() => return,
+                    () = until_unwanted(&sender) => return,
                     // It never ends, so all other applications would wait for it until the deadline.
                     () = proxy.0.stops_serving.notified(), if is_watch => ReplyPiece::Abort,
                 },
             };
             let _ = sender.send(last).await;
         });
-        ErrandReply { pieces, next: None, is_watch, began: thread.client().now() }
+        ErrandReply { pieces, next: None, is_watch }
     }
 
     /// Carries out a flush whose client has gone. Any other errand is only good for its reply.
@@ -240,6 +240,14 @@ impl Errand {
         if matches!(self, Self::Flush { .. }) {
             drop(self.start(thread));
         }
+    }
+}
+
+/// Ends when the reply is no longer wanted. An empty piece has the session see whether its client still waits.
+async fn until_unwanted(sender: &Sender<ReplyPiece>) {
+    if timeout(CLIENT_TIMEOUT_MIN, sender.closed()).await.is_err() {
+        let _ = sender.try_send(ReplyPiece::Bytes(Vec::new()));
+        sender.closed().await;
     }
 }
 
@@ -320,10 +328,6 @@ impl ErrandReply {
             self.next = Some(piece.unwrap_or(ReplyPiece::Abort));
         }
         self.next.is_some()
-    }
-
-    pub(super) fn began(&self) -> Timestamp {
-        self.began
     }
 
     /// Ends the reply here.

@@ -20,7 +20,9 @@ use ringcached_connections::{
     BUDGET_STEP_BYTES, ClientAddress, ConnectionHandler, ConnectionRecord, DetachedHandler, Next,
     Output, Pause, Pressure, Progress, SocketState,
 };
-use ringcached_protocol::item::{Delete, Failure, Get, HashedKey, Key, Op, Request, Wanted};
+use ringcached_protocol::item::{
+    Delete, Failure, Get, HashedKey, Key, Op, Request, Timestamp, Wanted,
+};
 use ringcached_protocol::memcache::binary::{self, Head, Status, Verb};
 use ringcached_protocol::memcache::text::{Read, reply};
 use ringcached_protocol::memcache::{
@@ -51,6 +53,8 @@ pub struct ProxySession {
     pressure: Pressure,
     late: LateWrites,
     presence: ClientPresence,
+    /// When the last batch or errand began.
+    began: Timestamp,
     /// Whether the input that is left has waited for a batch that failed.
     is_overdue: bool,
     /// Whether the socket has input that may have waited for long.
@@ -73,6 +77,8 @@ enum LateWrites {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientPresence {
     Connected,
+    /// It was still connected after waiting for so long that it may time out.
+    Waiting,
     /// It has closed its side of the connection, but may still read.
     HungUp,
     /// It has timed out with requests that had yet to begin, and may have gone on through another connection. So
@@ -140,6 +146,7 @@ impl ProxySession {
             pressure: Pressure::None,
             late: LateWrites::None,
             presence: ClientPresence::Connected,
+            began: Timestamp::default(),
             is_overdue: false,
             has_backlog: false,
             large_head: None,
@@ -167,6 +174,10 @@ impl ProxySession {
         let now = self.thread.client().now();
         if self.thread.has_expired_input(now) {
             self.late = self.late.max(LateWrites::NextBatch);
+        }
+        self.began = now;
+        if self.presence == ClientPresence::Waiting {
+            self.presence = ClientPresence::Connected;
         }
         self.thread.new_batch(now)
     }
@@ -516,7 +527,8 @@ impl ConnectionHandler for ProxySession {
     #[inline]
     fn inspect_socket(&mut self, look: impl FnOnce() -> SocketState) {
         let now = self.thread.client().now();
-        let is_slow = matches!(&self.awaited, AwaitedReply::Batch(batch, _) if self.thread.is_long(now.since(batch.now())));
+        let is_slow = matches!(self.awaited, AwaitedReply::Batch(..))
+            && self.thread.is_long(now.since(self.began));
         if self.thread.is_behind(now) || is_slow || self.is_overdue || self.has_backlog {
             let SocketState { has_input, has_hung_up } = look();
             self.has_backlog = has_input;
@@ -528,7 +540,8 @@ impl ConnectionHandler for ProxySession {
 
     #[inline]
     fn watches_for_hang_up(&self) -> bool {
-        let is_connected = self.presence == ClientPresence::Connected;
+        let is_connected =
+            matches!(self.presence, ClientPresence::Connected | ClientPresence::Waiting);
         match &self.awaited {
             AwaitedReply::None => false,
             AwaitedReply::Batch(batch, _) => {
@@ -539,18 +552,11 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn client_hung_up(&mut self, has_more_input: bool) {
-        let began = match &mut self.awaited {
-            AwaitedReply::None => return,
-            AwaitedReply::Batch(batch, _) => {
-                batch.hang_up();
-                batch.now()
-            }
-            AwaitedReply::Errand(reply) => reply.began(),
-        };
-        let is_news = std::mem::replace(&mut self.presence, ClientPresence::HungUp)
-            == ClientPresence::Connected;
-        let has_timed_out =
-            is_news && self.thread.client().now().since(began) >= CLIENT_TIMEOUT_MIN;
+        if let AwaitedReply::Batch(batch, _) = &mut self.awaited {
+            batch.hang_up();
+        }
+        let has_timed_out = self.presence == ClientPresence::Waiting;
+        self.presence = ClientPresence::HungUp;
         if has_timed_out && (has_more_input || self.large_head.is_some()) {
             self.presence = ClientPresence::Gone;
             self.late = LateWrites::All;
@@ -612,13 +618,21 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn has_pending_output(&mut self, waker: &Waker) -> bool {
-        match &mut self.awaited {
+        let is_ready = match &mut self.awaited {
             AwaitedReply::Batch(batch, _) => batch.is_ready(waker),
             AwaitedReply::Errand(reply) => reply.is_ready(waker),
             AwaitedReply::None => {
-                self.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker))
+                return self.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker));
             }
+        };
+        // On a busy machine, the time at which a hang-up is noticed says nothing about how long the client waited.
+        if !is_ready
+            && self.presence == ClientPresence::Connected
+            && self.thread.client().now().since(self.began) >= CLIENT_TIMEOUT_MIN
+        {
+            self.presence = ClientPresence::Waiting;
         }
+        is_ready
     }
 
     fn suspend(&mut self, input: &mut Vec<u8>) -> Option<Vec<u8>> {
