@@ -275,13 +275,11 @@ impl MuxSession {
                 return skip;
             }
             MuxRequest::Flush(flush)
-                if frame.body_len > 0 || flush.prefix.len() > KEY_BYTES_MAX =>
+                if frame.body_len == 0 && flush.prefix.len() <= KEY_BYTES_MAX =>
             {
-                return refuse_frame(client);
-            }
-            MuxRequest::Flush(flush) => {
                 return self.flush(batch, gate.as_deref(), flush, frame.head_len, out);
             }
+            MuxRequest::Flush(_) => return refuse_frame(client),
         };
         if !item.joins_previous {
             if batch.has_work_for_others() {
