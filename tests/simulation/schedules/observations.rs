@@ -103,6 +103,7 @@ pub(super) struct Observations {
 
 /// A write of an application's own key.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 struct Set {
     began_ms: u64,
     /// From then on it cannot take effect any more.
@@ -287,7 +288,7 @@ impl Observations {
                 }
             }
             (Operation::Keep { owner, .. }, Ending::Done(_)) => {
-                self.kept.push((key, owner, began_ms))
+                self.kept.push((key, owner, began_ms));
             }
             (Operation::Lock { lock, .. }, Ending::Done(Seen::Changed)) => {
                 self.take_lock(lock, began_ms);
