@@ -30,7 +30,7 @@ pub(super) struct PendingList {
 pub(super) struct KeyCleanup {
     /// The ID of that write.
     pub(super) write: u64,
-    /// For a removal, when the write was accepted. For an undo, when no attempt can be executed any more.
+    /// A removal spares what is created after this time. For an undo, no attempt can be executed after it.
     pub(super) at_ms: u64,
     pub(super) kind: CleanupKind,
 }
@@ -62,9 +62,9 @@ impl KeyCleanup {
         self.kind == CleanupKind::Removal
     }
 
-    /// Whether it may be sent. An undo that overtook its write would leave the lock behind.
+    /// Whether it may be sent. If it overtook a write that can still be executed, it would leave that behind.
     pub(super) fn is_due(self, now: Timestamp) -> bool {
-        self.is_removal() || self.at_ms <= now.unix_ms()
+        self.at_ms <= now.unix_ms()
     }
 }
 

@@ -34,11 +34,11 @@ pub(super) enum CommandPlan {
     Done,
     Close,
     /// It needs a node. The requests before it have to be answered first.
-    Errand(Errand),
+    Remote(RemoteCommand),
 }
 
 /// A command for a node.
-pub(super) enum Errand {
+pub(super) enum RemoteCommand {
     Flush {
         prefix: Vec<u8>,
         due: Timestamp,
@@ -51,9 +51,9 @@ pub(super) enum Errand {
     },
 }
 
-/// The reply to an [`Errand`], which a task of its own delivers in pieces.
+/// The reply to a [`RemoteCommand`], which a task of its own delivers in pieces.
 #[derive(Debug)]
-pub(super) struct ErrandReply {
+pub(super) struct RemoteReply {
     pieces: Receiver<ReplyPiece>,
     next: Option<ReplyPiece>,
     is_watch: bool,
@@ -75,10 +75,10 @@ pub(super) fn text(
     now: Timestamp,
     out: &mut Output,
 ) -> CommandPlan {
-    let pass = || CommandPlan::Errand(Errand::Pass { request: line.to_vec(), header: None });
+    let pass = || CommandPlan::Remote(RemoteCommand::Pass { request: line.to_vec(), header: None });
     let flush = |prefix, delay, noreply| {
         let format = ReplyFormat::Line { noreply };
-        CommandPlan::Errand(Errand::Flush { prefix, due: due_at(delay, now), format })
+        CommandPlan::Remote(RemoteCommand::Flush { prefix, due: due_at(delay, now), format })
     };
     let out = out.bytes();
     let (noreply, text): (bool, &[u8]) = match *command {
@@ -148,7 +148,7 @@ pub(super) fn binary(
         }
         Verb::Flush => {
             let due = due_at(request.extra_32(0) as i32, now);
-            return CommandPlan::Errand(Errand::Flush {
+            return CommandPlan::Remote(RemoteCommand::Flush {
                 prefix: Vec::new(),
                 due,
                 format: request.reply_format(),
@@ -170,7 +170,7 @@ pub(super) fn binary(
             }
             b"ring" | b"cluster" => binary::reply::status(out, header, Status::NotFound),
             _ => {
-                return CommandPlan::Errand(Errand::Pass {
+                return CommandPlan::Remote(RemoteCommand::Pass {
                     request: packet.to_vec(),
                     header: Some(*header),
                 });
@@ -202,9 +202,9 @@ fn reset_stats(thread: &ProxyThread) {
     *proxy.sums_at_reset.locked() = Sums::of(&proxy.counters);
 }
 
-impl Errand {
+impl RemoteCommand {
     /// Starts the task. A flush is finished even if its client goes away.
-    pub(super) fn start(self, thread: &ProxyThread) -> ErrandReply {
+    pub(super) fn start(self, thread: &ProxyThread) -> RemoteReply {
         let (sender, pieces) = mpsc::channel(1);
         let client = thread.client().clone();
         let deadline = thread.deadline();
@@ -232,10 +232,10 @@ impl Errand {
             };
             let _ = sender.send(last).await;
         });
-        ErrandReply { pieces, next: None, is_watch }
+        RemoteReply { pieces, next: None, is_watch }
     }
 
-    /// Carries out a flush whose client has gone. Any other errand is only good for its reply.
+    /// Carries out a flush whose client has gone. Any other command is only good for its reply.
     pub(super) fn start_unawaited(self, thread: &ProxyThread) {
         if matches!(self, Self::Flush { .. }) {
             drop(self.start(thread));
@@ -313,7 +313,7 @@ fn is_watch(request: &[u8]) -> bool {
     request.trim_ascii_start().starts_with(b"watch")
 }
 
-impl ErrandReply {
+impl RemoteReply {
     /// What the connection does until the next piece. A watch only ends when its client hangs up, which takes
     /// a read to notice.
     pub(super) fn meanwhile(&self) -> Next {

@@ -13,9 +13,9 @@ use batch::{Delivery, write_answer};
 use bincode::config::standard;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-use commands::{CommandPlan, ErrandReply, ReplyPiece};
+use commands::{CommandPlan, RemoteReply, ReplyPiece};
 use ringcached_access::{Gate, GateClient, InputLine, Users};
-use ringcached_client::internal::{BatchPace, RequestAnswer};
+use ringcached_client::internal::{BatchPace, CALLER_TIMEOUT_MS_MIN, RequestAnswer};
 use ringcached_connections::{
     BUDGET_STEP_BYTES, ClientAddress, ConnectionHandler, ConnectionRecord, DetachedHandler, Next,
     Output, Pause, Pressure, Progress, SocketState,
@@ -39,8 +39,9 @@ use tracing::warn;
 /// The hashes of keys only tell them apart within a batch. The client places keys by the ring's own seed.
 const SEED: u64 = 0;
 
-/// A client that hangs up sooner than this while it waits has not timed out, but wants no reply.
-const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+/// A client that hangs up sooner than this has not timed out, but wants no reply. The engine wakes a session
+/// whose batch has taken so long.
+const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(CALLER_TIMEOUT_MS_MIN);
 
 /// Handles the requests of one connection.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ pub struct ProxySession {
     pressure: Pressure,
     late: LateWrites,
     presence: ClientPresence,
-    /// When the last batch or errand began.
+    /// When the last batch or command began.
     began: Timestamp,
     /// Whether the input that is left has waited for a batch that failed.
     is_overdue: bool,
@@ -119,7 +120,7 @@ enum AwaitedReply {
     None,
     /// With what the connection does after its replies.
     Batch(Box<ProxyBatch>, Next),
-    Errand(ErrandReply),
+    Command(RemoteReply),
 }
 
 /// An application's connection, as its gate sees it.
@@ -226,8 +227,8 @@ impl ProxySession {
                 break next;
             }
         };
-        // An errand only begins in a batch that has nothing else.
-        if matches!(self.awaited, AwaitedReply::Errand(_)) {
+        // A remote command only begins in a batch that has nothing else.
+        if matches!(self.awaited, AwaitedReply::Command(_)) {
             self.thread.recycle(batch);
         } else {
             self.end_batch(batch, next);
@@ -258,7 +259,7 @@ impl ProxySession {
                     }
                 }
             },
-            AwaitedReply::Errand(reply) => match reply.take_piece() {
+            AwaitedReply::Command(reply) => match reply.take_piece() {
                 None => return reply.meanwhile(),
                 Some(ReplyPiece::Bytes(piece)) => {
                     out.bytes().extend_from_slice(&piece);
@@ -486,15 +487,15 @@ impl ProxySession {
         match plan {
             CommandPlan::Done => Step::Done(used),
             CommandPlan::Close => Step::Close(used),
-            CommandPlan::Errand(errand) if self.presence == ClientPresence::Gone => {
-                errand.start_unawaited(&self.thread);
+            CommandPlan::Remote(command) if self.presence == ClientPresence::Gone => {
+                command.start_unawaited(&self.thread);
                 Step::Done(used)
             }
-            CommandPlan::Errand(_) if batch.has_requests() || !batch.local_replies().is_empty() => {
+            CommandPlan::Remote(_) if batch.has_requests() || !batch.local_replies().is_empty() => {
                 Step::FlushReplies(0)
             }
-            CommandPlan::Errand(errand) => {
-                self.awaited = AwaitedReply::Errand(errand.start(&self.thread));
+            CommandPlan::Remote(command) => {
+                self.awaited = AwaitedReply::Command(command.start(&self.thread));
                 Step::FlushReplies(used)
             }
         }
@@ -547,7 +548,7 @@ impl ConnectionHandler for ProxySession {
             AwaitedReply::Batch(batch, _) => {
                 batch.has_awaited_write() || is_connected && batch.is_sent()
             }
-            AwaitedReply::Errand(reply) => is_connected && reply.meanwhile() == Next::Wait,
+            AwaitedReply::Command(reply) => is_connected && reply.meanwhile() == Next::Wait,
         }
     }
 
@@ -562,7 +563,7 @@ impl ConnectionHandler for ProxySession {
             self.late = LateWrites::All;
             match &mut self.awaited {
                 AwaitedReply::Batch(batch, _) => batch.discard(),
-                AwaitedReply::Errand(reply) => reply.discard(),
+                AwaitedReply::Command(reply) => reply.discard(),
                 AwaitedReply::None => {}
             }
         }
@@ -620,12 +621,14 @@ impl ConnectionHandler for ProxySession {
     fn has_pending_output(&mut self, waker: &Waker) -> bool {
         let is_ready = match &mut self.awaited {
             AwaitedReply::Batch(batch, _) => batch.is_ready(waker),
-            AwaitedReply::Errand(reply) => reply.is_ready(waker),
+            AwaitedReply::Command(reply) => reply.is_ready(waker),
             AwaitedReply::None => {
                 return self.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker));
             }
         };
         // On a busy machine, the time at which a hang-up is noticed says nothing about how long the client waited.
+        // The engine can go by that time, because a lock that it undoes needlessly is reported as not taken. Here,
+        // a mistake would drop the replies of a client that still reads them.
         if !is_ready
             && self.presence == ClientPresence::Connected
             && self.thread.client().now().since(self.began) >= CLIENT_TIMEOUT_MIN

@@ -386,9 +386,10 @@ impl Connection {
                 reports_exit || is_reached && node.up.is_some() && !self.to_node.is_empty();
             return;
         }
-        let Some(session) = self.session.as_mut().filter(|_| world.is_up(self.node)) else {
+        if !world.is_up(self.node) {
             return;
-        };
+        }
+        let Some(session) = &mut self.session else { return };
         let has_input = is_reached && take_due(&mut self.to_node, now_ms, &mut self.node_input);
         let may_have_output = self.is_waiting || session.owes_replies();
         if has_input && !self.is_waiting

@@ -124,7 +124,9 @@ impl Applications {
             let (unreached, unheard) = &mut cuts[number];
             if let ProxyFault::Lose(nodes) | ProxyFault::Deaf(nodes) = fault {
                 unheard.extend(nodes);
-                unreached.extend(nodes.iter().filter(|_| matches!(fault, ProxyFault::Lose(_))));
+            }
+            if let ProxyFault::Lose(nodes) = fault {
+                unreached.extend(nodes);
             }
         }
         for (number, (Application { proxy, .. }, (unreached, unheard))) in

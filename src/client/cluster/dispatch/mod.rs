@@ -60,7 +60,7 @@ const READ_FAILURES_MAX: u8 = 2;
 const OVERDUE_PARTS: u64 = 8;
 
 /// A caller that hangs up sooner than this has not timed out, but wants no reply.
-const CALLER_TIMEOUT_MS_MIN: u64 = 50;
+pub const CALLER_TIMEOUT_MS_MIN: u64 = 50;
 
 /// How often the side is chosen again although nothing has arrived, because some of its conditions expire.
 const SIDE_REVIEW_MS: u64 = 50;
@@ -176,6 +176,8 @@ struct RequestProgress {
     cleanup: Option<KeyCleanup>,
     /// The last pending flush for which the key has been removed.
     flushed_for: Option<u64>,
+    /// Until when it has had to wait for an earlier write of its key.
+    waited_until: Option<Timestamp>,
 }
 
 /// What stands between a request and its node.
@@ -446,7 +448,7 @@ impl Dispatch {
             _ if batch.pace == BatchPace::Overdue || self.is_hopeless() => {
                 self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
             }
-            Obstacle::Wait => {}
+            Obstacle::Wait => self.batches[slot].progress[number].waited_until = Some(now),
             Obstacle::Cleanup(cleanup) => {
                 self.batches[slot].progress[number].cleanup = Some(cleanup);
                 return true;
@@ -514,6 +516,9 @@ impl Dispatch {
             || matches!(batch.requests.room(number), ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
         let kind =
             if is_bulky && progress.cleanup.is_none() { LinkKind::Bulk } else { LinkKind::Main };
+        if progress.sends == 0 && progress.waited_until.is_some() {
+            progress.waited_until = Some(now);
+        }
         progress.asked.push(peer);
         let job = LinkJob::Item(RequestRef { slot, serial: batch.serial, number });
         self.peers.get_mut(peer).link(kind).enqueue(job);
@@ -570,7 +575,7 @@ impl Dispatch {
             MuxResult::RateLimited => KeptAnswer::RateLimited,
             MuxResult::Denied(line) => KeptAnswer::Denied(line.into()),
             MuxResult::Late => {
-                // The node's clock may have jumped. The next tick tries again, if there is time.
+                // The node's clock may have jumped, or the key has a new primary. The next tick tries again, if there is time.
                 if progress.sends == 1 && progress.asked.is_empty() && cleanup.is_none() {
                     progress.sends = 0;
                     progress.first_sent_ms = None;
@@ -622,7 +627,7 @@ impl Dispatch {
         if !has_majority && (cleanup.is_some() || !has_found_item) {
             // A removal spares what its own write has left. That must not be something made from the old value.
             let write = if request.op.discards_value() { progress.write } else { !progress.write };
-            let own = KeyCleanup::removal(write, batch.accepted);
+            let own = KeyCleanup::removal(write, progress.waited_until.unwrap_or(batch.accepted));
             self.ledger.add(List::OneSided, key, cleanup.unwrap_or(own));
         }
         if let Some(cleanup) = cleanup {
@@ -942,15 +947,21 @@ impl OpenBatch {
         let request = self.requests.request(number);
         let key = request.key.bytes();
         let write = self.progress[number].write;
-        let is_overtaken = orphans.end(key, write);
+        let orphan = orphans.end(key, write);
         if !request.op.outdates_item() || matches!(self.caller, BatchCaller::Cleaner) {
             return;
         }
-        if is_overtaken && matches!(request.op, Op::Store(_)) {
-            // With the ID of the write, the removal would spare its value.
-            ledger.add(List::Pending, key, KeyCleanup::removal(!write, now));
+        let has_failed = self.requests.outcome(number).is_none();
+        if let (Some(orphan), Op::Store(_)) = (orphan, request.op) {
+            // If it has been given up early, as in an upgrade, a node may execute it until its deadline, on top
+            // of later writes. With the ID of the write, the removal would spare its value.
+            if has_failed && self.progress[number].sends > 0 && now < self.deadline {
+                ledger.add(List::Pending, key, KeyCleanup::removal(!write, self.deadline));
+            } else if orphan.is_overtaken {
+                ledger.add(List::Pending, key, KeyCleanup::removal(!write, now));
+            }
         }
-        if self.requests.outcome(number).is_none() {
+        if has_failed {
             orphans.overtake(key, write, self.accepted);
         }
     }
@@ -980,7 +991,9 @@ impl OpenBatch {
             _ => return,
         };
         if request.op.outdates_item() {
-            let removal = KeyCleanup::removal(progress.write, self.accepted);
+            // What an earlier write has stored in the meantime is an old value too.
+            let removal =
+                KeyCleanup::removal(progress.write, progress.waited_until.unwrap_or(self.accepted));
             ledger.add(List::Pending, request.key.bytes(), removal);
         } else if may_have_run && may_take_lock(&request) {
             self.undo(number, now, ledger);

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 pub(super) struct Orphans(BTreeMap<(Box<[u8]>, u64), Orphan>);
 
 #[derive(Clone, Copy, Debug)]
-struct Orphan {
+pub(super) struct Orphan {
     accepted: Timestamp,
     /// Whether a later flush or failed write has not waited for it, so that its value has to be removed.
-    is_overtaken: bool,
+    pub(super) is_overtaken: bool,
 }
 
 impl Orphans {
@@ -55,8 +55,8 @@ impl Orphans {
         }
     }
 
-    /// Forgets a write that has ended. Returns whether it was an orphan that has been overtaken.
-    pub(super) fn end(&mut self, key: &[u8], write: u64) -> bool {
-        self.0.remove(&(key.into(), write)).is_some_and(|orphan| orphan.is_overtaken)
+    /// Forgets a write that has ended, and returns it if it was an orphan.
+    pub(super) fn end(&mut self, key: &[u8], write: u64) -> Option<Orphan> {
+        self.0.remove(&(key.into(), write))
     }
 }

@@ -529,6 +529,40 @@ fn a_set_whose_client_has_hung_up_is_removed_if_a_flush_overtakes_it() {
 }
 
 #[test]
+fn a_set_that_fails_after_waiting_for_another_removes_that_ones_value() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(SET);
+    let first = rig.arrival();
+    rig.dispatch.hang_up(slot, rig.now);
+    rig.submit(SET);
+    rig.pass(200);
+    let stored_ms = rig.now.unix_ms() + SKEW_MS;
+    rig.answer(first, Outcome::Stored);
+    rig.pass(TICK_MS);
+    let second = rig.arrival();
+    rig.reply(second, MuxResult::Failed(Failure::Unacknowledged));
+    rig.pass(TICK_MS);
+    let attempt = rig.arrival().write.unwrap().attempt;
+    assert!(matches!(attempt, MuxAttempt::Removal { accepted_ms } if accepted_ms >= stored_ms));
+}
+
+#[test]
+fn a_set_without_a_client_is_removed_at_its_deadline_if_an_upgrade_cuts_it_short() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(SET);
+    rig.arrival();
+    rig.dispatch.hang_up(slot, rig.now);
+    let records = rig.dispatch.hand_over(rig.now);
+
+    let mut rig = Rig::new();
+    rig.dispatch.restore(&records, rig.now, None);
+    rig.pass(DEADLINE_MS - TICK_MS);
+    assert!(rig.arrived.is_empty());
+    rig.pass(TICK_MS);
+    assert!(rig.arrival().is_removal());
+}
+
+#[test]
 fn a_set_whose_client_has_timed_out_is_remembered_across_a_crash() {
     let mut rig = Rig::new();
     let slot = rig.submit(SET);
