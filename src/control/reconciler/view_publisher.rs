@@ -110,6 +110,9 @@ impl ViewPublisher {
         if may_bring_keys(&self.view.load(), &view, known.me()) {
             self.receipts.mark_gap(self.cluster_clock.now());
         }
+        if self.view.load().fingerprint() != view.fingerprint() {
+            self.receipts.mark_new_primaries(self.cluster_clock.now());
+        }
         self.view.publish(with_unknown_peers(view, known));
         // Other nodes may execute for some keys from now on, and announce no changes of what this one
         // has read.

@@ -113,7 +113,7 @@ const STORE_MODES: [StoreMode; 6] = [
 
 const COUNT_KINDS: [CountKind; 2] = [CountKind::Increment, CountKind::Decrement];
 
-const FAILURES: [Failure; 8] = [
+const FAILURES: [Failure; 9] = [
     Failure::TooLarge,
     Failure::TooFewNodes,
     Failure::Stalled,
@@ -122,6 +122,7 @@ const FAILURES: [Failure; 8] = [
     Failure::NoMemory,
     Failure::TimedOut,
     Failure::Unacknowledged,
+    Failure::MaybeRetried,
 ];
 
 const UNKNOWN: DecodeError = DecodeError::Other("unknown variant");

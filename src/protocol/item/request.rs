@@ -215,6 +215,9 @@ pub enum Failure {
     TimedOut,
     /// The write may have been executed, but it is not known to be on every live owner.
     Unacknowledged,
+    /// It is a proxy's first attempt at a write, and only the proxy knows whether a retry has overtaken it.
+    /// Nothing was changed.
+    MaybeRetried,
 }
 
 impl Failure {

@@ -96,7 +96,7 @@ pub enum MuxResult<'a> {
     },
     /// It has failed.
     Failed(Failure),
-    /// It arrived after its deadline, and has changed nothing.
+    /// It arrived after its deadline, or so late that a retry may have overtaken it. It has changed nothing.
     Late,
     /// It exceeds a rate limit, and has changed nothing.
     RateLimited,

@@ -33,6 +33,8 @@ pub struct Receipts {
     /// clock of versions, in Unix milliseconds.
     unbroken_since_ms: AtomicU64,
     retries: RetryTimes,
+    /// When this node may last have become the primary of further keys, by the same clock.
+    primary_since_ms: AtomicU64,
 }
 
 /// Enough for workers to meet rarely, and few enough for a hot key to have a long history.
@@ -85,6 +87,7 @@ impl Receipts {
             disputed: Mutex::default(),
             unbroken_since_ms: AtomicU64::new(started.unix_ms()),
             retries: RetryTimes::new(),
+            primary_since_ms: AtomicU64::new(0),
         }
     }
 
@@ -92,6 +95,12 @@ impl Receipts {
     /// versions. Call it before the view in which it executes them is published.
     pub fn mark_gap(&self, now: Timestamp) {
         self.unbroken_since_ms.fetch_max(now.unix_ms(), Ordering::AcqRel);
+    }
+
+    /// Records that this node may become the primary of further keys. Only their former primaries know which
+    /// writes were retried until `now`. Call it before the view is published.
+    pub fn mark_new_primaries(&self, now: Timestamp) {
+        self.primary_since_ms.fetch_max(now.unix_ms(), Ordering::AcqRel);
     }
 
     /// The version that a write replaces. Without an item or a tombstone, that is the highest one which
@@ -118,6 +127,12 @@ impl Receipts {
             // If this is the original of a retry, nobody listens. Any other sender tries again.
             WriteAttempt::First { sent_ms } | WriteAttempt::Relayed { sent_ms }
                 if self.retries.may_include(key, sent_ms) =>
+            {
+                Decision::Refuse
+            }
+            // It may have been held up for seconds in a connection that the proxy has stopped waiting for.
+            WriteAttempt::Relayed { sent_ms }
+                if sent_ms < self.primary_since_ms.load(Ordering::Acquire) =>
             {
                 Decision::Refuse
             }

@@ -73,5 +73,10 @@ mod tests {
         for other in 0..200 {
             assert_eq!(decide(&format!("k{other}"), first(START_MS)), Decision::Execute, "{other}");
         }
+
+        // The former primary of any key may have seen a retry.
+        receipts.mark_new_primaries(now.after_ms(10));
+        assert_eq!(decide("k0", first(START_MS + 9)), Decision::Refuse);
+        assert_eq!(decide("k0", first(START_MS + 10)), Decision::Execute);
     }
 }

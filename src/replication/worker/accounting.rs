@@ -138,7 +138,7 @@ impl<'a> Accounting<'a> {
     /// Counts a request for which its client gets an error.
     #[cold]
     pub fn record_failure(&self, request: &Request<'_>, dialect: Dialect, failure: Failure) {
-        if dialect == Dialect::Internal {
+        if dialect == Dialect::Internal || failure == Failure::MaybeRetried {
             return;
         }
         self.count_cause(failure);
@@ -161,6 +161,7 @@ impl<'a> Accounting<'a> {
             Failure::TimedOut => &counters.requests_timed_out,
             Failure::Unacknowledged => &counters.writes_unacknowledged,
             Failure::NoMemory => &counters.requests_without_memory,
+            Failure::MaybeRetried => &counters.writes_retried,
         };
         counter.add(1);
     }

@@ -293,6 +293,9 @@ impl<'a> ReplyBuilder<'a> {
             self.await_copies(position, request, None, waits);
             return Reply::Failed(Failure::TooLarge);
         }
+        if tag.is_some_and(|tag| self.may_concern_hidden_item(request, tag.attempt)) {
+            return Reply::Refused;
+        }
         // The store would copy a large value under its lock.
         if value.len() > INLINE_VALUE_BYTES_MAX && shared.is_none() {
             let mut buffer = store.value_buffer(value.len());
@@ -316,11 +319,11 @@ impl<'a> ReplyBuilder<'a> {
             Decision::Execute | Decision::Spare => {}
             Decision::Replay(_, version) => describe_as_written(&mut response, request, version),
             Decision::GiveUp => return Reply::Failed(Failure::Unacknowledged),
-            // Its time cannot be renewed, so it has to come back as a retry.
+            // Only the proxy may renew its time.
             Decision::Refuse
                 if matches!(tag, Some(WriteTag { attempt: WriteAttempt::Relayed { .. }, .. })) =>
             {
-                return Reply::Unconfirmed;
+                return Reply::Failed(Failure::MaybeRetried);
             }
             Decision::Refuse => return Reply::Refused,
         }
@@ -329,6 +332,20 @@ impl<'a> ReplyBuilder<'a> {
         }
         self.await_copies(position, request, tag, waits);
         Reply::Done(response, response.has_value(request.wanted).then_some(()))
+    }
+
+    /// Whether a cleanup has to wait until a hidden item is shown or dropped. It would take the key for missing,
+    /// and its tombstone would replace an item that it has to spare.
+    #[inline]
+    fn may_concern_hidden_item(&self, request: &Request<'_>, attempt: WriteAttempt) -> bool {
+        let created = || self.worker.store().replica().hidden_item_created(request.key.hash);
+        match attempt {
+            WriteAttempt::Removal { created_before_ms } => {
+                created().is_some_and(|created| created.unix_ms() >= created_before_ms)
+            }
+            WriteAttempt::Undo { .. } => created().is_some(),
+            _ => false,
+        }
     }
 
     fn await_copies(

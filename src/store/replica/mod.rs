@@ -93,6 +93,16 @@ impl<'a> StoreReplica<'a> {
         Some(visit(record.key(&mut KeyRoom::new()), &self.store.shared.stored_item(record)))
     }
 
+    /// When the item with this hash was created, if it is [hidden](crate::StoreRetirement::set_hidden).
+    #[must_use]
+    pub fn hidden_item_created(self, hash: KeyHash) -> Option<Timestamp> {
+        let shared = &self.store.shared;
+        let guard = shared.index.hold(hash)?;
+        let record = shared.record(&guard)?;
+        (shared.is_hidden(record) && !record.is_tombstone())
+            .then(|| shared.stored_item(record).meta().created())
+    }
+
     /// Removes the item with this hash as an eviction would, if it has this version. Returns whether it did.
     #[expect(clippy::must_use_candidate, reason = "it changes the store")]
     pub fn discard(self, hash: KeyHash, version: Version) -> bool {

@@ -411,6 +411,10 @@ fn hidden_items_come_back_unless_they_were_written_meanwhile() {
     let values = || [0, 1, 2].map(|number| cache.get(&key(number)));
     assert_eq!(values(), [None, Some(b"new".to_vec()), None]);
     assert_eq!(cache.store.replica().find(KeyHash::new(SEED, &key(2)), NOW, |_, _| ()), None);
+    let is_hidden = |number| {
+        cache.store.replica().hidden_item_created(KeyHash::new(SEED, &key(number))).is_some()
+    };
+    assert_eq!([0, 1, 2].map(is_hidden), [false, false, true]);
     cache.store.retirement().set_hidden(Vec::new());
     assert_eq!(values(), [None, Some(b"new".to_vec()), Some(b"old".to_vec())]);
 }

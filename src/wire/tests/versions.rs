@@ -79,7 +79,8 @@ fn the_variants_in_messages_never_change() {
     check(
         &[1, 0, 1, 1],
         "Failed(",
-        "TooLarge TooFewNodes Stalled OwnersDown Unreachable NoMemory TimedOut Unacknowledged",
+        "TooLarge TooFewNodes Stalled OwnersDown Unreachable NoMemory TimedOut Unacknowledged \
+         MaybeRetried",
     );
     check(&[23, 0, 0], "state: ", "Open Delivered HandedOver Kept");
     check(&[24], "Namespaces(", "Wanted Definitions");

@@ -131,6 +131,49 @@ fn a_late_flush_removes_what_was_derived_from_old_values_and_spares_new_ones() {
 }
 
 #[test]
+fn a_late_removal_spares_a_newer_value_that_is_hidden() {
+    let mut site = Site::new(3);
+    site.lose(0..3);
+    assert_eq!(site.set_all("failed"), 0);
+    site.pass(200);
+    for key in 0..KEYS {
+        site.ask_node(0, &format!("set key-{key} 0 0 3\r\nnew\r\n"));
+    }
+    let stores: Vec<_> = site
+        .world
+        .nodes
+        .iter()
+        .flat_map(|node| &node.up)
+        .map(|up| up.parts.store.clone())
+        .collect();
+    for store in &stores {
+        let up_to = store.versions().present_fence();
+        store.retirement().set_hidden(vec![up_to; store.replica().slots() as usize]);
+    }
+    site.lose(0..0);
+    site.pass(2000);
+    stores.iter().for_each(|store| store.retirement().set_hidden(Vec::new()));
+    site.wait_until_idle();
+    assert_eq!(site.keys_with("new"), KEYS);
+}
+
+#[test]
+fn a_first_attempt_that_arrives_after_its_retry_is_not_executed_by_a_new_primary() {
+    let mut site = Site::new(5);
+    site.proxy = Proxy::new(0, 1, &[0], 5000, &site.world);
+    site.pass(300);
+    site.lose(0..1);
+    assert_eq!(site.set_all("old"), KEYS);
+    assert_eq!(site.set_all("new"), KEYS);
+    // Node 0 passes the first attempts on to whoever is their primary by then.
+    site.world.add_node();
+    site.pass(600);
+    site.lose(0..0);
+    site.pass(300);
+    assert_eq!(site.keys_with("new"), KEYS);
+}
+
+#[test]
 fn a_flush_that_cannot_finish_neither_fails_other_writes_nor_removes_them() {
     let mut site = Site::with_old_values(5);
     // Every node has a broken link.

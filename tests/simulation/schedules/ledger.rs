@@ -380,7 +380,11 @@ fn has_value(world: &World, node: usize, key: &str, value: &str) -> bool {
 
 /// What each node has of a key.
 pub(super) fn copies_of(world: &World, key: &str) -> String {
-    let copy = |node| Some(format!("{node}: {}", value_at(world, node, key)?.escape_ascii()));
+    let copy = |node| {
+        version_at(world, node, key)?;
+        let value = value_at(world, node, key).unwrap_or_else(|| b"deleted".into());
+        Some(format!("{node}: {}", value.escape_ascii()))
+    };
     (0..world.nodes.len()).filter_map(copy).collect::<Vec<_>>().join(", ")
 }
 

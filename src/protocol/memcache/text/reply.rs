@@ -44,9 +44,11 @@ pub fn failure(failure: Failure) -> &'static [u8] {
     match failure {
         Failure::TooLarge => b"SERVER_ERROR object too large for cache\r\n",
         Failure::TooFewNodes => b"SERVER_ERROR not enough live nodes for writes\r\n",
-        Failure::Stalled | Failure::OwnersDown | Failure::Unreachable | Failure::NoMemory => {
-            b"SERVER_ERROR key temporarily unavailable\r\n"
-        }
+        Failure::Stalled
+        | Failure::OwnersDown
+        | Failure::Unreachable
+        | Failure::NoMemory
+        | Failure::MaybeRetried => b"SERVER_ERROR key temporarily unavailable\r\n",
         Failure::TimedOut | Failure::Unacknowledged => b"SERVER_ERROR write not acknowledged\r\n",
     }
 }
