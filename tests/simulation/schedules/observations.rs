@@ -81,6 +81,8 @@ pub(super) struct Circumstances {
 
 pub(super) struct Observations {
     circumstances: Circumstances,
+    /// The last time at which the circumstances moved items.
+    last_moved_ms: Option<u64>,
     pub(super) violations: BTreeMap<Check, BTreeSet<String>>,
     deadlines_ms: Vec<u64>,
     last_value: u64,
@@ -154,6 +156,7 @@ impl Observations {
     pub(super) fn new(deadlines_ms: Vec<u64>) -> Self {
         Self {
             circumstances: Circumstances::default(),
+            last_moved_ms: None,
             violations: BTreeMap::new(),
             deadlines_ms,
             last_value: 0,
@@ -194,9 +197,10 @@ impl Observations {
         self.flushes.iter().any(|flush| flush.owner.is_none() && written_ms <= flush.reach_ms)
     }
 
-    pub(super) fn set_circumstances(&mut self, circumstances: Circumstances) {
+    pub(super) fn set_circumstances(&mut self, circumstances: Circumstances, now_ms: u64) {
         self.circumstances = circumstances;
         if circumstances.moves_items {
+            self.last_moved_ms = Some(now_ms);
             self.excused_locks.extend(self.unsettled_locks.iter().map(|&(_, lock)| lock));
         }
     }
@@ -295,7 +299,10 @@ impl Observations {
             }
             (Operation::Lock { lock, .. }, Ending::Failed | Ending::HungUp) => {
                 self.unsettled_locks.push((application, lock));
-                self.set_circumstances(self.circumstances);
+                // The add may have been executed at any time since it began, and its slot moved afterwards.
+                if self.last_moved_ms.is_some_and(|moved_ms| moved_ms >= began_ms) {
+                    self.excused_locks.insert(lock);
+                }
             }
             (Operation::Unlock { lock }, Ending::Failed | Ending::HungUp) => {
                 self.failed_unlocks.entry(lock).or_default().push(began_ms);

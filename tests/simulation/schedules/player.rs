@@ -245,7 +245,7 @@ impl<'a> Player<'a> {
         let may_lose_items = !self.was_gentle || self.world.conditions.is_full();
         let circumstances =
             Circumstances { was_split: self.was_split, may_lose_items, moves_items: !is_calm };
-        self.applications.seen.set_circumstances(circumstances);
+        self.applications.seen.set_circumstances(circumstances, self.world.now_ms());
         self.applications.step(activity, &mut self.world);
     }
 
