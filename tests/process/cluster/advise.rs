@@ -34,5 +34,8 @@ fn a_full_cluster_says_what_more_memory_would_gain() {
     assert!(table.contains("Namespace quiet\nNo forecast yet"), "{table}");
     let status = output_of("status", &cluster[2]);
     assert!(status.contains("% with one more node"), "{status}");
-    assert!(scrape(&cluster[2]).contains(r#"scenario="one_more_node"}"#));
+    // The other nodes' samples are enough for the cluster's forecast.
+    wait_until("this node has a forecast of its own", || {
+        scrape(&cluster[2]).contains(r#"scenario="one_more_node"}"#)
+    });
 }
