@@ -34,11 +34,11 @@ pub(super) enum CommandPlan {
     Done,
     Close,
     /// It needs a node. The requests before it have to be answered first.
-    Remote(RemoteCommand),
+    Remote(RelayedCommand),
 }
 
 /// A command for a node.
-pub(super) enum RemoteCommand {
+pub(super) enum RelayedCommand {
     Flush {
         prefix: Vec<u8>,
         due: Timestamp,
@@ -51,7 +51,7 @@ pub(super) enum RemoteCommand {
     },
 }
 
-/// The reply to a [`RemoteCommand`], which a task of its own delivers in pieces.
+/// The reply to a [`RelayedCommand`], which a task of its own delivers in pieces.
 #[derive(Debug)]
 pub(super) struct RemoteReply {
     pieces: Receiver<ReplyPiece>,
@@ -75,10 +75,11 @@ pub(super) fn text(
     now: Timestamp,
     out: &mut Output,
 ) -> CommandPlan {
-    let pass = || CommandPlan::Remote(RemoteCommand::Pass { request: line.to_vec(), header: None });
+    let pass =
+        || CommandPlan::Remote(RelayedCommand::Pass { request: line.to_vec(), header: None });
     let flush = |prefix, delay, noreply| {
         let format = ReplyFormat::Line { noreply };
-        CommandPlan::Remote(RemoteCommand::Flush { prefix, due: due_at(delay, now), format })
+        CommandPlan::Remote(RelayedCommand::Flush { prefix, due: due_at(delay, now), format })
     };
     let out = out.bytes();
     let (noreply, text): (bool, &[u8]) = match *command {
@@ -148,7 +149,7 @@ pub(super) fn binary(
         }
         Verb::Flush => {
             let due = due_at(request.extra_32(0) as i32, now);
-            return CommandPlan::Remote(RemoteCommand::Flush {
+            return CommandPlan::Remote(RelayedCommand::Flush {
                 prefix: Vec::new(),
                 due,
                 format: request.reply_format(),
@@ -170,7 +171,7 @@ pub(super) fn binary(
             }
             b"ring" | b"cluster" => binary::reply::status(out, header, Status::NotFound),
             _ => {
-                return CommandPlan::Remote(RemoteCommand::Pass {
+                return CommandPlan::Remote(RelayedCommand::Pass {
                     request: packet.to_vec(),
                     header: Some(*header),
                 });
@@ -202,7 +203,7 @@ fn reset_stats(thread: &ProxyThread) {
     *proxy.sums_at_reset.locked() = Sums::of(&proxy.counters);
 }
 
-impl RemoteCommand {
+impl RelayedCommand {
     /// Starts the task. A flush is finished even if its client goes away.
     pub(super) fn start(self, thread: &ProxyThread) -> RemoteReply {
         let (sender, pieces) = mpsc::channel(1);
