@@ -158,6 +158,10 @@ impl Ledger {
         let moved = (!self.sides.has_minority_writes_in(view)).then(|| self.one_sided.len());
         if moved.is_some() {
             self.commit(LedgerChange::Move, now);
+            // The removals may go through other nodes, which have yet to notice that the old side is missing.
+            if view.has_majority {
+                self.record_write(view, serial, now);
+            }
         }
         self.change_sides(now, |sides| sides.follow(view, serial, now));
         moved

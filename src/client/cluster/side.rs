@@ -180,6 +180,14 @@ impl Sides {
         self.minority_writes_until(view) == u64::MAX
     }
 
+    /// Whether a view claims a majority that includes a node which has acknowledged writes apart from it. It has yet to
+    /// notice the partition. A removal there would seem to cover that node, and yet leave it its value.
+    pub(super) fn overlooks_minority(&self, view: &NodeView) -> bool {
+        view.has_majority
+            && view.shares_term_with(&self.minority.terms)
+            && !self.has_minority_writes_in(view)
+    }
+
     /// The serial of the last batch that may be answered with a view, because it began before all the writes
     /// that the view lacks.
     pub(super) fn last_batch_for(&self, view: &NodeView, now: Timestamp) -> u64 {
@@ -286,6 +294,16 @@ mod tests {
     #[test]
     fn a_request_that_began_before_a_write_may_be_answered_without_it() {
         assert_eq!(after_writes(&["a:a1b1/c1"]).last_batch_for(&view("b:a1b1c1"), at(0)), 7);
+    }
+
+    #[test]
+    fn a_majority_that_still_counts_a_node_with_writes_of_its_own_is_passed_over() {
+        let sides = after_writes(&["c:c1/a1b1"]);
+        let views = ["a:a1b1c1", "a:a1b1/c1", "a:a1b1c2", "c:a2b2c1"];
+        assert_eq!(
+            views.map(|text| sides.overlooks_minority(&view(text))),
+            [true, false, false, false]
+        );
     }
 
     #[test]
