@@ -5,17 +5,20 @@
 //! alone. Here a read that does not fill its buffers ends the batch, and the runtime reports the
 //! next packet. quinn also polls for writability before each packet. Here that poll waits only
 //! after a failed send. Long runs of packets are sent as one [`Burst`], and single ones for several
-//! peers as one [`Fanout`].
+//! peers as one [`Fanout`]. Those for a peer that cannot be reached directly take [`Detours`].
 
+use crate::addresses::{AddressBook, canonical};
 use crate::burst::{self, Burst, TRANSMIT_PACKETS_MAX};
-use crate::fanout::Fanout;
+use crate::detours::{Detours, is_wrapped};
+use crate::fanout::{Fanout, USUAL_MARK};
 use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use ring::rand::{SystemRandom, generate};
 use ringcached_sync::Locked;
 use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,7 +30,7 @@ use tokio::task::yield_now;
 
 /// Tokio's runtime, with [`Datagrams`] as its UDP socket.
 #[derive(Debug)]
-pub(crate) struct LaneRuntime;
+pub(crate) struct LaneRuntime(pub(crate) AddressBook);
 
 impl Runtime for LaneRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -39,7 +42,7 @@ impl Runtime for LaneRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Datagrams::new(socket)?)
+        Ok(Datagrams::new(socket, self.0.clone())?)
     }
 
     fn now(&self) -> Instant {
@@ -58,11 +61,17 @@ struct Datagrams {
     burst: Mutex<Burst>,
     /// It is empty while there is a burst, so that packets stay in order.
     fanout: Mutex<Fanout>,
+    detours: Mutex<Detours>,
+    is_ipv6: bool,
     this: Weak<Self>,
 }
 
 impl Datagrams {
-    fn new(socket: UdpSocket) -> io::Result<Arc<Self>> {
+    fn new(socket: UdpSocket, book: AddressBook) -> io::Result<Arc<Self>> {
+        let token =
+            generate(&SystemRandom::new()).map_err(|why| io::Error::other(why.to_string()))?;
+        let detours = Mutex::new(Detours::new(book, u64::from_le_bytes(token.expose())));
+        let is_ipv6 = socket.local_addr()?.is_ipv6();
         let state = UdpSocketState::new((&socket).into())?;
         let fanout = Mutex::new(Fanout::new(&socket)?);
         let socket = tokio::net::UdpSocket::from_std(socket)?;
@@ -72,8 +81,82 @@ impl Datagrams {
             is_full: AtomicBool::new(false),
             burst: Mutex::default(),
             fanout,
+            detours,
+            is_ipv6,
             this: Weak::clone(this),
         }))
+    }
+
+    /// An address in the form that this socket takes and reports.
+    fn in_own_family(&self, address: SocketAddr) -> SocketAddr {
+        match address.ip() {
+            IpAddr::V4(ip) if self.is_ipv6 => (ip.to_ipv6_mapped(), address.port()).into(),
+            _ => address,
+        }
+    }
+
+    /// Returns whether the packets have been sent through a relay.
+    fn divert(&self, transmit: &Transmit<'_>) -> bool {
+        let detours = &mut *self.detours.locked();
+        let packet_bytes = transmit.segment_size.unwrap_or(usize::MAX);
+        let packets = transmit.contents.chunks(packet_bytes);
+        let is_diverted = detours.divert(canonical(transmit.destination), packets, Instant::now);
+        self.send_wrapped(detours);
+        is_diverted
+    }
+
+    /// What does not fit into the socket is dropped, as by a router.
+    #[inline]
+    fn send_wrapped(&self, detours: &mut Detours) {
+        for (to, contents) in detours.take_outgoing() {
+            let _ = self.send(&Transmit {
+                destination: self.in_own_family(to),
+                ecn: Some(USUAL_MARK),
+                contents: &contents,
+                segment_size: None,
+                src_ip: None,
+            });
+        }
+    }
+
+    /// Leaves only the packets for QUIC in the buffers. The kernel may have joined them with wrapped ones.
+    fn sort_out_wrapped(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) {
+        let detours = &mut *self.detours.locked();
+        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            let from = canonical(meta.addr);
+            let mut kept = 0;
+            for start in (0..meta.len).step_by(meta.stride.max(1)) {
+                let datagram = start..meta.len.min(start + meta.stride);
+                if is_wrapped(&buffer[datagram.clone()]) {
+                    detours.handle_datagram(from, &buffer[datagram], Instant::now());
+                    continue;
+                }
+                if kept < start {
+                    buffer.copy_within(datagram.clone(), kept);
+                }
+                kept += datagram.len();
+            }
+            meta.len = kept;
+            if kept > 0 {
+                detours.record_received(from);
+            }
+        }
+        self.send_wrapped(detours);
+    }
+
+    /// Fills the buffers with the packets that have come through a relay, and returns how many there are.
+    fn receive_unwrapped(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> usize {
+        let detours = &mut *self.detours.locked();
+        let mut count = 0;
+        for (buffer, meta) in buffers.iter_mut().zip(metas) {
+            let Some((from, packet)) = detours.take_unwrapped() else { break };
+            let len = packet.len().min(buffer.len());
+            buffer[..len].copy_from_slice(&packet[..len]);
+            let addr = self.in_own_family(from);
+            *meta = RecvMeta { addr, len, stride: len, ecn: Some(USUAL_MARK), dst_ip: None };
+            count += 1;
+        }
+        count
     }
 
     fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -127,6 +210,9 @@ impl AsyncUdpSocket for Datagrams {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if self.divert(transmit) {
+            return Ok(());
+        }
         let burst = &mut *self.burst.locked();
         if burst.transmit().is_some() && burst.try_add(transmit) {
             if !burst::is_full(transmit) {
@@ -160,6 +246,10 @@ impl AsyncUdpSocket for Datagrams {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        let unwrapped = self.receive_unwrapped(buffers, metas);
+        if unwrapped > 0 {
+            return Poll::Ready(Ok(unwrapped));
+        }
         let capacity = buffers.len().min(metas.len()).min(BATCH_SIZE);
         loop {
             ready!(self.socket.poll_recv_ready(cx))?;
@@ -173,6 +263,7 @@ impl AsyncUdpSocket for Datagrams {
                 if count < capacity { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
             if let Some(count) = received {
+                self.sort_out_wrapped(buffers, &mut metas[..count]);
                 return Poll::Ready(Ok(count));
             }
         }
@@ -256,7 +347,7 @@ mod tests {
         let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
         let at = ours.local_addr().unwrap();
         ours.set_nonblocking(true).unwrap();
-        let socket = LaneRuntime.wrap_udp_socket(ours).unwrap();
+        let socket = LaneRuntime(AddressBook::default()).wrap_udp_socket(ours).unwrap();
         for _ in 0..3 {
             // More packets than one call can return, followed by one that arrives alone.
             for packet in 0..7_u8 {
@@ -277,7 +368,7 @@ mod tests {
         let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
         theirs.set_nonblocking(true).unwrap();
         let theirs = tokio::net::UdpSocket::from_std(theirs).unwrap();
-        let socket = Datagrams::new(ours).unwrap();
+        let socket = Datagrams::new(ours, AddressBook::default()).unwrap();
         socket.socket.writable().await.unwrap();
         let destination = theirs.local_addr().unwrap();
         let mut packets = Vec::new();
@@ -308,7 +399,7 @@ mod tests {
     async fn a_full_socket_is_waited_for_once() {
         let ours = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         ours.set_nonblocking(true).unwrap();
-        let socket = Datagrams::new(ours).unwrap();
+        let socket = Datagrams::new(ours, AddressBook::default()).unwrap();
         socket.is_full.store(true, Ordering::Relaxed);
         let mut pollers = [0, 1].map(|_| Arc::clone(&socket).create_io_poller());
         for poller in &mut pollers {

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
 /// What quinn marks its packets with, unless the path has turned out not to support that.
-const USUAL_MARK: EcnCodepoint = EcnCodepoint::Ect0;
+pub(crate) const USUAL_MARK: EcnCodepoint = EcnCodepoint::Ect0;
 
 /// Packets that wait to be sent. They go without control messages, so they get the socket's own
 /// source address and congestion mark.

@@ -15,9 +15,11 @@
 //! Membership is not decided here either: a link is made to every node that proves to know the
 //! cluster's secret. The handler decides whether to answer.
 
+mod addresses;
 mod burst;
 mod certificate;
 mod datagrams;
+mod detours;
 mod fanout;
 mod handshake;
 mod link;
@@ -30,6 +32,7 @@ mod run;
 mod transport;
 mod trust;
 
+pub use addresses::AddressBook;
 pub use certificate::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
 pub use link::{Link, SendRefused};
 pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
@@ -159,6 +162,8 @@ pub struct LaneConfig {
     pub socket_buffer_bytes: usize,
     /// Bytes that a peer may have in flight on one stream.
     pub window_bytes: u32,
+    /// All lanes of a node need the same one to get around a broken link. The first lane fills it.
+    pub addresses: AddressBook,
 }
 
 impl LaneConfig {
@@ -184,6 +189,7 @@ impl LaneConfig {
             segmentation_offload: ringcached_os::is_linux(),
             socket_buffer_bytes: 4 << 20,
             window_bytes,
+            addresses: AddressBook::default(),
         }
     }
 }
@@ -289,6 +295,9 @@ impl LaneLinks {
         if node == ours {
             return;
         }
+        if LinkPurpose::of(lane) == LinkPurpose::First {
+            self.shared.config.addresses.set(node, LinkPurpose::First, [addr]);
+        }
         let target = Target { node, lane, addr };
         let dialled_by =
             if ours < node || lane == BULK_LANE { DialledBy::ThisNode } else { DialledBy::Peer };
@@ -306,6 +315,10 @@ impl LaneLinks {
     /// Ends all links to a node and stops dialling it. If that node dials this one, there is a link
     /// again.
     pub fn forget(&self, node: NodeId) {
+        let config = &self.shared.config;
+        if LinkPurpose::of(config.hello.lane) == LinkPurpose::First {
+            config.addresses.forget(node);
+        }
         self.shared.registry.forget(node);
     }
 

@@ -3,7 +3,7 @@
 use ringcached_wire::BULK_LANE;
 
 /// The purpose of a link.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkPurpose {
     First,
     Lane,

@@ -194,6 +194,10 @@ async fn run(running: Rc<RunningLane>, mut greeted: GreetedPeer) -> Result<(), L
     if let Some(replaced) = replaced {
         replaced.until_finished().await;
     }
+    if LinkPurpose::of(shared.config.hello.lane) == LinkPurpose::First {
+        shared.config.addresses.set(link.node(), LinkPurpose::Lane, link.lanes());
+        shared.config.addresses.set(link.node(), LinkPurpose::Bulk, link.bulk());
+    }
     let handler = &*running.handler;
     let _guard = LinkGuard { running: &running, link: &link, _finished: finished_sender };
     handler.linked(Arc::clone(&link));

@@ -93,7 +93,7 @@ pub(crate) fn endpoint(config: &LaneConfig, socket: UdpSocket) -> io::Result<End
         quic.max_udp_payload_size(PACKET_BYTES_MAX).map_err(io::Error::other)?;
     }
     let server = server_config(&config.certificate, config);
-    Endpoint::new(quic, Some(server), socket, Arc::new(LaneRuntime))
+    Endpoint::new(quic, Some(server), socket, Arc::new(LaneRuntime(config.addresses.clone())))
 }
 
 /// The configuration for dialling new connections.
