@@ -2,7 +2,8 @@
 //!
 //! A node only ever judges itself, so a slow one cannot take healthy ones out. It first announces
 //! that it is impaired, and withdraws a little later if fit nodes can take over. Nodes that suffer
-//! alike hear of each other in between, and all of them stay.
+//! alike hear of each other in between, and all of them stay. Under the same CPU limit, the node with
+//! the hottest keys starves first, so the others say that they are strained long before they starve.
 
 use ringcached_protocol::item::Timestamp;
 use std::fmt;
@@ -14,6 +15,8 @@ pub enum Fitness {
     /// The node knows of no trouble.
     #[default]
     Fit,
+    /// The node does its work, but is so short of CPU time that it could take on no more.
+    Strained,
     /// The node works badly, so no other node may count on it to take over.
     Impaired(Impairment),
     /// The node counts as down for the rest of its generation, although it still gossips.
@@ -36,7 +39,7 @@ impl Fitness {
     #[must_use]
     pub fn impairment(self) -> Option<Impairment> {
         match self {
-            Self::Fit => None,
+            Self::Fit | Self::Strained => None,
             Self::Impaired(why) | Self::Withdrawn(why) => Some(why),
         }
     }
@@ -194,6 +197,9 @@ pub struct StarvationMeter {
     starved_at: Timestamp,
     /// When the gaps that have starved the node are forgotten.
     starved_until: Timestamp,
+    /// When the present window began, and how much of it the node has stood still.
+    window: (Timestamp, Duration),
+    strained_until: Timestamp,
 }
 
 #[derive(Debug)]
@@ -218,6 +224,12 @@ const MEMORY_FACTOR: u32 = 8;
 /// that impairs a node never makes it withdraw as well.
 const ACUTE_TIME: Duration = Duration::from_secs(1);
 
+/// A node is strained if gaps of this length take up a third of a window.
+const STRAIN_GAP_MIN: Duration = Duration::from_millis(35);
+const STRAIN_WINDOW: Duration = Duration::from_millis(1500);
+/// It stays so for this long, because each change is gossiped.
+const STRAIN_MEMORY: Duration = Duration::from_secs(10);
+
 impl StarvationMeter {
     /// Leaves this much out of the gap before the next tick, because the node has slept on purpose.
     pub fn excuse(&mut self, slept: Duration) {
@@ -227,6 +239,7 @@ impl StarvationMeter {
     /// Notes a tick.
     pub fn tick(&mut self, now: Timestamp) {
         let gap = self.ticked_at.replace(now).map_or(Duration::ZERO, |before| now.since(before));
+        self.measure_strain(gap, now);
         if gap < GAP_MIN {
             return;
         }
@@ -240,6 +253,25 @@ impl StarvationMeter {
             self.starved_at = now;
             self.starved_until = self.starved_until.max(forgotten_at);
         }
+    }
+
+    /// A long gap counts as a short one, because a single stall says nothing about the load.
+    fn measure_strain(&mut self, gap: Duration, now: Timestamp) {
+        if now >= self.window.0 + STRAIN_WINDOW {
+            self.window = (now, Duration::ZERO);
+        }
+        if gap >= STRAIN_GAP_MIN {
+            self.window.1 += gap.min(2 * GAP_MIN);
+        }
+        if 3 * self.window.1 >= STRAIN_WINDOW {
+            self.strained_until = now + STRAIN_MEMORY;
+        }
+    }
+
+    /// Whether the node has lately had to wait for the CPU so often that it could not stand in for another.
+    #[must_use]
+    pub fn is_strained(&self, now: Timestamp) -> bool {
+        now < self.strained_until
     }
 
     /// Whether the node is starved. It stays so between stalls that keep coming.
@@ -373,6 +405,24 @@ mod tests {
         assert_eq!(starves_after_ms(650, 350), None, "a busy machine");
         assert_eq!(starves_after_ms(5, 45), None, "short waits");
         assert_eq!(starves_after_ms(1000, 60_000), None, "single stalls");
+    }
+
+    #[test]
+    fn a_node_at_its_cpu_limit_is_strained_long_before_it_starves() {
+        let at = Timestamp::from_unix_ms;
+        let is_strained = |gaps_ms: &[u64]| {
+            let mut meter = StarvationMeter::default();
+            let mut ms = 0;
+            for gap_ms in gaps_ms.iter().cycle().take(100) {
+                ms += gap_ms;
+                meter.tick(at(ms));
+            }
+            assert!(!meter.is_starved(at(ms)));
+            meter.is_strained(at(ms))
+        };
+        assert!(is_strained(&[20, 40]) && is_strained(&[25, 25, 60]));
+        assert!(!is_strained(&[25, 30]));
+        assert!(!is_strained(&[&[25; 98][..], &[3000]].concat()), "a single stall");
     }
 
     #[test]

@@ -72,6 +72,7 @@ enum EncodedFitness {
     Fit,
     Impaired(EncodedImpairment),
     Withdrawn(EncodedImpairment),
+    Strained,
 }
 
 #[derive(Encode, Decode)]
@@ -161,6 +162,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             build: &info.build,
             fitness: match info.fitness {
                 Fitness::Fit => EncodedFitness::Fit,
+                Fitness::Strained => EncodedFitness::Strained,
                 Fitness::Impaired(why) => EncodedFitness::Impaired(why.into()),
                 Fitness::Withdrawn(why) => EncodedFitness::Withdrawn(why.into()),
             },
@@ -203,6 +205,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             build: encoded.build.into(),
             fitness: match encoded.fitness {
                 EncodedFitness::Fit => Fitness::Fit,
+                EncodedFitness::Strained => Fitness::Strained,
                 EncodedFitness::Impaired(why) => Fitness::Impaired(why.into()),
                 EncodedFitness::Withdrawn(why) => Fitness::Withdrawn(why.into()),
             },

@@ -94,6 +94,10 @@ impl Symptoms {
         self.starvation.is_starved(now).then_some(Impairment::Starved)
     }
 
+    pub(crate) fn is_strained(&self, now: Timestamp) -> bool {
+        self.starvation.is_strained(now)
+    }
+
     /// Whether an impairment that was found is more than a memory.
     pub(crate) fn is_acute(&self, found: Option<Impairment>, now: Timestamp) -> bool {
         found != Some(Impairment::Starved) || self.starvation.is_acute(now)

@@ -81,9 +81,15 @@ impl Withdrawal {
         let is_acute = self.symptoms.is_acute(impairment, now);
         self.judge.check(FitnessInput { impairment, is_acute, cover, has_stepped_down }, now);
         let mut changes = Vec::new();
-        let fitness = self.judge.fitness();
-        if fitness != known.info().fitness {
-            out.push(ControlEffect::LogFitness(fitness));
+        let fitness = match self.judge.fitness() {
+            Fitness::Fit if self.symptoms.is_strained(now) => Fitness::Strained,
+            fitness => fitness,
+        };
+        let before = known.info().fitness;
+        if fitness != before {
+            if fitness.impairment().or(before.impairment()).is_some() {
+                out.push(ControlEffect::LogFitness(fitness));
+            }
             changes.push(Change::Fitness(fitness));
         }
         match (was_out, self.is_out()) {

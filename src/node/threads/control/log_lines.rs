@@ -54,7 +54,7 @@ impl NodeLog {
         }
         match info.state {
             // The lines about its fitness say why it has stepped down.
-            NodeState::Joining if info.fitness != Fitness::Fit => {}
+            NodeState::Joining if info.fitness.impairment().is_some() => {}
             NodeState::Joining if is_back => warn!(
                 "this node was out of contact: it stalled or was cut off. It will serve again once \
                  it has caught up"
@@ -240,7 +240,7 @@ pub(super) fn log_settings(in_force: ClusterSettings, own: ClusterSettings) {
 
 pub(super) fn log_fitness(fitness: Fitness) {
     match fitness {
-        Fitness::Fit => info!("this node has recovered"),
+        Fitness::Fit | Fitness::Strained => info!("this node has recovered"),
         Fitness::Impaired(why) => warn!(
             "this node cannot do its work, because {why}. Writes are slow or failing, so it will \
              withdraw if other nodes can take over"
