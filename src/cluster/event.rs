@@ -48,6 +48,8 @@ pub enum Cause {
     NoAnswer,
     /// The node's machine reports that its process has ended, so it executes nothing any more.
     ProcessEnded,
+    /// The node's watchers have let its lease expire, so it executes nothing any more.
+    Fenced,
     /// The node began to serve on the other side of a partition.
     ServedApart,
     /// Another node sent the information.
@@ -64,6 +66,7 @@ impl std::fmt::Display for Cause {
             Self::Itself => f.write_str("reported by the node itself"),
             Self::NoAnswer => f.write_str("it did not answer"),
             Self::ProcessEnded => f.write_str("its process has ended"),
+            Self::Fenced => f.write_str("it did not renew its lease in time"),
             Self::ServedApart => f.write_str("it began to serve on the other side of a partition"),
             Self::ReportedBy(node) => write!(f, "reported by node {node}"),
             Self::DuplicateName => f.write_str("another process uses its node name"),

@@ -20,6 +20,8 @@ pub struct Membership {
     shut_down: BTreeMap<NodeId, AnnouncedShutdown>,
     /// Nodes that are down, and whose processes this node has seen end.
     exited: BTreeSet<NodeId>,
+    /// Nodes that are down because they were fenced, and since when.
+    fenced: BTreeMap<NodeId, Timestamp>,
     dismissed: BTreeSet<NodeId>,
     has_forgotten_any: bool,
 }
@@ -43,6 +45,7 @@ impl Membership {
             members,
             shut_down: BTreeMap::new(),
             exited: BTreeSet::new(),
+            fenced: BTreeMap::new(),
             dismissed: BTreeSet::new(),
             has_forgotten_any: false,
         }
@@ -51,12 +54,16 @@ impl Membership {
     /// Applies an event, and returns what has changed.
     pub fn apply(&mut self, event: &MemberEvent, now: Timestamp) -> Vec<MemberChange> {
         let changes = self.members.apply(event, now.since(self.started));
-        if let MemberEvent::Down(notice) = event
-            && notice.cause == Cause::ProcessEnded
-        {
-            self.exited.insert(notice.node);
+        if let MemberEvent::Down(notice) = event {
+            match notice.cause {
+                Cause::ProcessEnded => _ = self.exited.insert(notice.node),
+                Cause::Fenced => _ = self.fenced.entry(notice.node).or_insert(now),
+                _ => {}
+            }
         }
-        self.exited.retain(|&node| self.members.find(node).is_some_and(|member| !member.is_live()));
+        let is_down = |node| self.members.find(node).is_some_and(|member| !member.is_live());
+        self.exited.retain(|&node| is_down(node));
+        self.fenced.retain(|&node, _| is_down(node));
         changes
     }
 
@@ -168,6 +175,11 @@ impl Membership {
     #[must_use]
     pub fn ended(&self) -> BTreeSet<NodeId> {
         &self.shutting_down() | &self.exited
+    }
+
+    /// The nodes that are down, and were fenced after this time.
+    pub fn fenced_since(&self, time: Timestamp) -> impl Iterator<Item = NodeId> {
+        self.fenced.iter().filter(move |&(_, &at)| at > time).map(|(&node, _)| node)
     }
 
     /// Whether a node is alive or suspect.

@@ -29,10 +29,21 @@ pub struct ControllerConfig {
     pub rediscovery_period: Duration,
     /// How long the failure detector usually takes to report a dead node as down.
     pub detection_time: Duration,
+    /// Whether a silent node is fenced before gossip reports it.
+    pub failover: FailoverMode,
     /// Which nodes `config get cluster` lists.
     pub discovery: DiscoveryScope,
     /// The least number of serving nodes that this one must see to accept writes.
     pub min_nodes_for_writes: usize,
+}
+
+/// How the cluster comes to go on without a silent node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverMode {
+    /// Its watchers fence it when its short lease has expired, if the cluster can spare it.
+    Fencing,
+    /// Only gossip decides, because the network is too slow for a short lease.
+    Gossip,
 }
 
 /// The other nodes that a process knew of when it stopped.

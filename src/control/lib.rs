@@ -31,7 +31,7 @@ mod upkeep;
 mod wiring;
 
 pub use cluster_options::ClusterOptions;
-pub use config::{ControllerConfig, SavedMembers};
+pub use config::{ControllerConfig, FailoverMode, SavedMembers};
 pub use configuration::NodeConfiguration;
 pub use controller::Controller;
 pub use controller::pace::TickPace;

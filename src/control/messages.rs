@@ -11,8 +11,8 @@ use ringcached_replication::{Flushes, InvalidMessage, Router, decode_words};
 use ringcached_report::Departure;
 use ringcached_ring::{KeyHash, NODES_MAX, NodeId, Ring};
 use ringcached_wire::{
-    Announce, ApplyPhase, LeaseRequest, Message, PhaseApplied, ReadLease, RingDecodeError,
-    SyncDone, WitnessJournal,
+    Announce, ApplyPhase, FencingMessage, LeaseRequest, Message, PhaseApplied, ReadLease,
+    RingDecodeError, SyncDone, WitnessJournal,
 };
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ pub(crate) enum ControlMessage {
     RingsWanted,
     /// The last ring that the sender was on.
     FormerRing(Ring),
+    Fencing(FencingMessage),
     Update(PeerUpdate),
 }
 
@@ -91,6 +92,7 @@ impl ControlMessage {
                 let departures = serde_json::from_slice(json).unwrap_or_default();
                 Some(Self::Update(PeerUpdate::Departures(departures)))
             }
+            Message::Fencing(message) => Some(Self::Fencing(message)),
             Message::RingsWanted => Some(Self::RingsWanted),
             Message::FormerRing(bytes) => {
                 let is_ours = |ring: &Ring| ring.layout().has_slots_of(known.layout());

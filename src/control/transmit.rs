@@ -8,9 +8,9 @@ use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_recovery::epochs::{EpochId, ProcessId};
 use ringcached_ring::NodeId;
 use ringcached_wire::{
-    Announce, ApplyPhase, Clocks, CompareDigests, Flush, HandOverOutbox, HandOverRemovals,
-    LeaseRequest, Message, NamespacesNotice, OutboxEntries, OutboxReport, PathProbe, PhaseApplied,
-    ReadLease, RecentReads, SyncDone, WitnessJournal,
+    Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, FencingMessage, Flush, HandOverOutbox,
+    HandOverRemovals, LeaseRequest, Message, NamespacesNotice, OutboxEntries, OutboxReport,
+    PathProbe, PhaseApplied, ReadLease, RecentReads, SyncDone, WitnessJournal,
 };
 use std::rc::Rc;
 use std::sync::Arc;
@@ -61,6 +61,8 @@ pub(crate) enum ControlCall {
     LeaseRequest { term_ms: u32, wants_reads: bool },
     /// Asks the holder to give its read lease back.
     RevokeReadLease,
+    /// Asks which keys the receiver may lack.
+    AskGaps { since_ms: u64, had_caught_up: bool },
     /// The encoded slots whose digests are wanted.
     CompareDigests(Vec<u8>),
     /// The encoded hashes of keys for the second copy of a journal.
@@ -77,6 +79,7 @@ pub(crate) enum ControlCall {
 #[derive(Debug)]
 pub(crate) enum ControlNotice {
     Clocks(Clocks),
+    Fencing(FencingMessage),
     /// An encoded report.
     Epochs(Vec<u8>),
     /// The records of nodes that have gone, in JSON.
@@ -201,6 +204,9 @@ impl ControlCall {
                 })
             }
             Self::RevokeReadLease => Message::RevokeReadLease(ReadLease { call }),
+            &Self::AskGaps { since_ms, had_caught_up } => {
+                Message::AskGaps(AskGaps { call, since_ms, had_caught_up })
+            }
             Self::CompareDigests(slots) => Message::CompareDigests(CompareDigests { call, slots }),
         }
     }
@@ -211,6 +217,7 @@ impl ControlNotice {
         match *self {
             Self::Epochs(ref report) => peers.tell(to, &Message::Epochs(report)),
             Self::Departures(ref json) => peers.tell(to, &Message::Departures(json)),
+            Self::Fencing(message) => peers.tell(to, &Message::Fencing(message)),
             Self::Clocks(clocks) => peers.tell(to, &Message::Clocks(clocks)),
             Self::NamespacesWanted(fingerprint) => {
                 peers.tell(to, &Message::Namespaces(NamespacesNotice::Wanted(fingerprint)));

@@ -15,8 +15,10 @@ use crate::failover::read_leases::ReadLeases;
 use crate::inspection::Inspection;
 use crate::roster::ClientRoster;
 use crate::syncs::PeerSyncs;
+use crate::syncs::baseline::SyncBaseline;
 use crate::syncs::slot_sync::SlotSync;
-use ringcached_cluster::ClusterSettings;
+use ringcached_cluster::{ClusterSettings, NodeInfo};
+use ringcached_links::AddressBook;
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::RecoveryHandles;
 use ringcached_replication::{JournalWait, ReplicationParts, Router};
@@ -33,6 +35,7 @@ pub struct ControlParts {
     pub departures: Arc<Mutex<Departures>>,
     pub roster: Published<ClientRoster>,
     pub failovers: Arc<FailoverCounters>,
+    pub addresses: AddressBook,
     pub risks: RiskAssessor,
     pub inspection: Inspection,
 }
@@ -51,6 +54,7 @@ impl ControlParts {
             drain: DrainHandle::default(),
             roster: Published::default(),
             failovers: Arc::default(),
+            addresses: AddressBook::default(),
             risks: RiskAssessor::new(
                 parts.me,
                 &parts.view,
@@ -92,8 +96,16 @@ pub(crate) fn takeover(
 pub(crate) fn peer_syncs(
     parts: &ReplicationParts,
     router: &Rc<Router>,
+    config: &ControllerConfig,
+    info: &NodeInfo,
     started: Timestamp,
 ) -> PeerSyncs {
+    let mut baseline = SyncBaseline::new(config.detection_time);
+    // A node only stops once the others have caught up with it, which was after its newest item.
+    if info.is_warm {
+        let newest_ms = parts.store.versions().last_version().unix_ms();
+        baseline.set(Timestamp::from_unix_ms(newest_ms), info.saved_ring);
+    }
     let sync = SlotSync::new(
         router,
         &parts.store,
@@ -103,7 +115,7 @@ pub(crate) fn peer_syncs(
         &parts.clock,
         started,
     );
-    PeerSyncs::new(&parts.repairs, router, sync)
+    PeerSyncs::new(&parts.repairs, router, sync, baseline)
 }
 
 pub(crate) fn withdrawal(
@@ -131,6 +143,7 @@ pub(crate) fn recovery_handles(parts: &ReplicationParts) -> RecoveryHandles<Jour
         journal: Arc::clone(&parts.journal),
         trust: Arc::clone(&parts.trust),
         purges: Arc::clone(&parts.repairs.purges),
+        gaps: Arc::clone(&parts.repairs.gaps),
         hold: Arc::clone(&parts.hold),
         watch_writes: Box::new(move || {
             let mut barrier = work.barrier(None);

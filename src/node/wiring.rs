@@ -153,7 +153,13 @@ impl NodeParts {
     /// Creates a session without a socket, on a worker of its own.
     #[must_use]
     pub fn session(&self, thread: usize) -> Session {
-        Session::new(&self.front_end.on_thread(self.worker(thread)), None)
+        self.session_on(self.worker(thread))
+    }
+
+    /// Creates a session without a socket. The caller has to fire the timers of its worker.
+    #[must_use]
+    pub fn session_on(&self, worker: Rc<Worker>) -> Session {
+        Session::new(&self.front_end.on_thread(worker), None)
     }
 
     /// Creates the controller on the calling thread. The `saved` epochs are those of a warm file.

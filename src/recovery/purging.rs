@@ -3,14 +3,17 @@
 
 use crate::command::{RecoveryCommand, RecoveryCommands};
 use crate::epochs::{Cleanup, CleanupCause, Journal, SlotList};
+use crate::gaps::KeyGaps;
 use crate::owned_slots::OwnedSlots;
 use crate::purge_walk::Purges;
+use crate::recorder::RecoveryHandles;
 use crate::situation::{LifeStage, Situation};
 use crate::trust::Trust;
 use ringcached_cluster::ClusterView;
-use ringcached_protocol::item::Version;
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_store::{DropReason, Store};
 use ringcached_sync::SlotSet;
+use ringcached_telemetry::Clock;
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
@@ -20,6 +23,8 @@ pub(crate) struct Purging {
     store: Arc<Store>,
     purges: Arc<Purges>,
     trust: Arc<Trust>,
+    gaps: Arc<KeyGaps>,
+    clock: Arc<Clock>,
     /// The slots whose writes this node gets. While it waits for a place on the ring, those that it had:
     /// it is absent from all epochs then, so it will hear of their writes later. It keeps them
     /// until it has passed their items on.
@@ -45,8 +50,11 @@ enum PurgeReason {
 }
 
 impl Purging {
-    pub(crate) fn new(store: &Arc<Store>, purges: &Arc<Purges>, trust: &Arc<Trust>) -> Self {
+    pub(crate) fn new<W>(handles: &RecoveryHandles<W>) -> Self {
+        let RecoveryHandles { store, purges, trust, gaps, clock, .. } = handles;
         Self {
+            gaps: Arc::clone(gaps),
+            clock: Arc::clone(clock),
             store: Arc::clone(store),
             purges: Arc::clone(purges),
             trust: Arc::clone(trust),
@@ -126,6 +134,9 @@ impl Purging {
         if owns_more || !known.me.has_own_items() {
             out.push(RecoveryCommand::MarkIncomplete);
         }
+        if owns_more || !known.me.has_own_items() || !gained.is_empty() {
+            self.gaps.add_unknown(self.version_time());
+        }
         self.kept = kept;
         self.borrowed = borrowed;
     }
@@ -176,6 +187,7 @@ impl Purging {
         let mut changed = Journal::default();
         let mut has_dropped = false;
         for cleanup in cleanups {
+            self.record_gaps(cleanup);
             match cleanup {
                 Cleanup::Hide(cause, slots) => {
                     has_dropped |= self.hide(*cause, self.filled(slots.as_ref()), fence, known);
@@ -219,6 +231,27 @@ impl Purging {
             self.publish_hidden();
         }
         has_dropped
+    }
+
+    /// A slot counts even if it is empty here, because it may have been written in this node's absence.
+    fn record_gaps(&self, cleanup: &Cleanup) {
+        let is_kept = |slot| self.kept.contains(slot);
+        match cleanup {
+            Cleanup::Hide(..) => {}
+            // A flush spares the items that were written after it, but a journaled prefix takes them all.
+            Cleanup::Settle(_, journal, Some(slots))
+                if journal.prefixes.is_empty() && !slots.iter().any(is_kept) =>
+            {
+                self.gaps.add_keys(&journal.keys, self.version_time());
+            }
+            Cleanup::Settle(..) | Cleanup::Contest { .. } => {
+                self.gaps.add_unknown(self.version_time());
+            }
+        }
+    }
+
+    fn version_time(&self) -> Timestamp {
+        self.store.versions().version_time(self.clock.now())
     }
 
     /// Returns whether it has dropped the items instead.
@@ -281,6 +314,9 @@ impl Purging {
 
     fn drop_slots(&mut self, slots: &SlotSet, up_to: Version, known: &Situation<'_>) -> bool {
         if !slots.is_empty() {
+            if slots.iter().any(|slot| self.kept.contains(slot)) {
+                self.gaps.add_unknown(self.version_time());
+            }
             if known.me.has_own_items() {
                 let borrowed = slots.iter().filter(|&slot| self.borrowed.contains(slot));
                 self.store.retirement().drop_slots(borrowed, up_to, DropReason::Fallback);

@@ -6,6 +6,7 @@ use crate::command::{RecoveryCommand, RecoveryCommands};
 use crate::epochs::{
     EpochId, EpochReport, EpochTerms, Epochs, OwnFacts, PeerFacts, ProcessId, SlotList,
 };
+use crate::gaps::KeyGaps;
 use crate::journal_queue::{JournalQueue, MissedWrites};
 use crate::journaling::Journaling;
 use crate::outage::{Census, LogUse, Outage, OwnerFate};
@@ -77,6 +78,7 @@ pub struct RecoveryHandles<W> {
     pub journal: Arc<JournalQueue<W>>,
     pub trust: Arc<Trust>,
     pub purges: Arc<Purges>,
+    pub gaps: Arc<KeyGaps>,
     pub hold: Arc<ClientHold>,
     /// Begins to watch the writes that are in flight.
     pub watch_writes: Box<dyn Fn() -> WritesEnded>,
@@ -96,8 +98,16 @@ impl<W> Recovery<W> {
     ) -> Self {
         let mut epochs =
             Epochs::new(ProcessId { node: info.node, started: info.generation }, detection_time);
+        let started = handles.store.versions().version_time(now);
         if let Some(saved) = saved {
+            // The last process may have applied journals while it was stopping, and was never sent those keys.
+            for journal in saved.missed_journals() {
+                handles.gaps.add_keys(&journal.keys, started);
+            }
+            handles.gaps.mark_restart(started);
             epochs.restore(saved, now);
+        } else {
+            handles.gaps.add_unknown(started);
         }
         if handles.journal.end_unattended() {
             let unjournaled = SlotList::of_ascending(0..handles.store.replica().slots());
@@ -105,7 +115,7 @@ impl<W> Recovery<W> {
             epochs.write_off();
         }
         Self {
-            purging: Purging::new(&handles.store, &handles.purges, &handles.trust),
+            purging: Purging::new(&handles),
             handles,
             epochs,
             presence: Presence::new(now),
@@ -227,6 +237,11 @@ impl<W> Recovery<W> {
     pub fn stop(&mut self) {
         self.has_stopped = true;
         self.has_changed = true;
+    }
+
+    /// Hides all items until the other nodes have told what was written without this one.
+    pub fn enter_quarantine(&mut self) {
+        self.epochs.enter_quarantine(self.handles.clock.now());
     }
 
     /// Call it when a node has a new generation.
@@ -509,6 +524,7 @@ impl<W> Recovery<W> {
         if self.has_changed || now >= self.reviewed_at.after_ms(REVIEW_MS) {
             self.reviewed_at = now;
             self.handles.trust.trim_origins(self.epochs.bridged_since().unwrap_or(now));
+            self.handles.gaps.trim(self.handles.store.versions().version_time(now));
             self.has_changed |= self.presence.review(&self.epochs, known, now);
             let bytes = self.log_use().room_bytes as usize;
             self.epochs

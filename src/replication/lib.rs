@@ -54,7 +54,7 @@ pub use repair::stale_slots::{Marks, StaleSlots};
 pub use repair::transfer::{NextStep, SlotTransfer};
 pub use repair::transfer_limit::TransferLimit;
 pub use repair::transfers::{
-    CheckState, SyncReason, SyncScope, TransferOutcome, TransferProgress, Transfers,
+    CheckState, GapFilter, SyncReason, SyncScope, TransferOutcome, TransferProgress, Transfers,
 };
 pub use router::{Router, SharedView};
 pub use wiring::{ReplicationConfig, ReplicationParts};

@@ -205,6 +205,17 @@ impl Router {
         self.view(|view| self.authority.is_up_to_date(view, now))
     }
 
+    /// See [`Authority::may_be_fenced`].
+    pub fn may_be_fenced(&self, now: Timestamp) -> bool {
+        self.authority.may_be_fenced(now)
+    }
+
+    /// See [`Authority::rejoins`].
+    #[inline]
+    pub fn rejoins(&self) -> u64 {
+        self.authority.rejoins()
+    }
+
     /// Whether the view lets a node execute.
     pub fn executes(&self, node: NodeId) -> bool {
         self.view(|view| view.executes(node))

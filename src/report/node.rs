@@ -53,6 +53,10 @@ pub struct NodeReport {
     pub executed_hit_ratio: Option<f64>,
     /// The share of the time in which the process did not get to run, from 0 to 1.
     pub stalled_share: f64,
+    /// How long writes would wait for the node if it froze or lost power now. Null outside a cluster.
+    pub failover_s: Option<f64>,
+    /// The nodes that it only reaches through a third, because the direct link is broken.
+    pub relayed_peers: Vec<String>,
     /// The round trip to the nearest node in the same zone. Null if there is none.
     pub nearest_round_trip_s: Option<f64>,
     /// The last `flush_all` that a client sent to this node. Null if there was none.

@@ -36,6 +36,7 @@ pub use flash::{FlashLoad, FlashPolicy, FlashTier, OnFlash, PinnedValue, StoreFl
 pub use index::PREFETCH_MAX;
 pub use log::record::INLINE_VALUE_BYTES_MAX;
 pub use replica::StoreReplica;
+pub use replica::fingerprints::Fingerprints;
 pub use replica::forgotten::Forgotten;
 pub use replica::merge::{CopySource, IN_FLIGHT_MS, MergeOutcome, TOMBSTONE_S};
 pub use replica::purge::{Purged, StoreRetirement};

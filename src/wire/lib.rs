@@ -5,6 +5,7 @@
 //! arrived.
 
 mod codec;
+mod fencing;
 mod frame;
 pub mod gossip;
 mod hello;
@@ -23,6 +24,7 @@ mod tests;
 mod version;
 
 pub use codec::{DecodeError, EXECUTE_REQUESTS_MAX, REPLICATE_ITEMS_MAX, append, decode, list};
+pub use fencing::{FencingMessage, LeaseId, LeaseRenewal, RenewalAnswer, WireGeneration};
 pub use frame::{
     FRAME_BYTES_MAX, FRAME_HEADROOM_BYTES, FRAME_PREFIX_BYTES, FrameTooLong, Frames, append_frame,
 };
@@ -32,8 +34,8 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, Execute, Executed, Flush,
-    FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest, Message,
+    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, Execute, Executed,
+    Flush, FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest, Message,
     PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
     SampledAccesses, SyncAnswer, SyncDone, WitnessJournal,
 };

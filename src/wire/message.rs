@@ -1,5 +1,6 @@
 //! Messages between nodes. Values are borrowed from the frame that they arrived in.
 
+use super::fencing::FencingMessage;
 use super::namespaces::NamespacesNotice;
 use super::outbox::{HandOverOutbox, OutboxReport, QueuedChange};
 use super::request::{ForwardedRequest, Reply};
@@ -76,6 +77,10 @@ pub enum Message<'a> {
     RingsWanted,
     /// What the sender knows of nodes that have gone, in JSON. There is no answer.
     Departures(&'a [u8]),
+    /// Renews a watcher lease, or takes a step towards a fence.
+    Fencing(FencingMessage),
+    /// Asks which keys the receiver may lack, before a sync.
+    AskGaps(AskGaps),
 }
 
 /// Client requests to be executed in order.
@@ -286,6 +291,18 @@ pub struct CompareDigests<'a> {
     pub slots: &'a [u8],
 }
 
+/// Asks which keys the receiver may have come to lack. The answer is a [`SyncAnswer`] with their fingerprints, four
+/// bytes each in little endian, or a refusing [`Ack`] if the receiver cannot name them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub struct AskGaps {
+    /// The call number.
+    pub call: u32,
+    /// From this time of the clock of versions on.
+    pub since_ms: u64,
+    /// Whether the receiver lacked nothing when it last stopped, if it has restarted since.
+    pub had_caught_up: bool,
+}
+
 /// Lists items of the sender without their values. The answer is a [`SyncAnswer`] with one byte for
 /// each item, which is 1 if the receiver wants it, or a refusing [`Ack`] if the sender is down in the receiver's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
@@ -298,7 +315,7 @@ pub struct CompareItems<'a> {
     pub items: &'a [u8],
 }
 
-/// The answer to a [`CompareDigests`], a [`CompareItems`] or a late [`Replicate`].
+/// The answer to an [`AskGaps`], a [`CompareDigests`], a [`CompareItems`] or a late [`Replicate`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct SyncAnswer<'a> {
     /// The call number.

@@ -31,7 +31,7 @@ pub const PROTOCOL_VERSION: u16 = 1;
 const PROTOCOL_VERSION_MIN: u16 = 1;
 
 /// Versions that added messages, each with the number of all its messages.
-pub const MESSAGES: [(u16, u8); 1] = [(1, 33)];
+pub const MESSAGES: [(u16, u8); 1] = [(1, 35)];
 
 /// A range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

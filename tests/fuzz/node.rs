@@ -3,7 +3,7 @@
 use ringcached_client::ClientBuilder;
 use ringcached_cluster::{ClusterView, NodeInfo, NodeState, Seeds};
 use ringcached_control::SavedMembers;
-use ringcached_control::{Controller, ControllerConfig, DiscoveryScope};
+use ringcached_control::{Controller, ControllerConfig, DiscoveryScope, FailoverMode};
 use ringcached_flash::Flash;
 use ringcached_gossip::GossipConfig;
 use ringcached_node::testing::{NodeHost, NodeParts};
@@ -118,6 +118,7 @@ impl SmallNode {
             bootstrap_wait_most_met: Duration::ZERO,
             rediscovery_period: gossip.search_alone_period,
             detection_time: gossip.detection_time(),
+            failover: FailoverMode::Fencing,
             discovery: DiscoveryScope::default(),
             min_nodes_for_writes: 0,
         };

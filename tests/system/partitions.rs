@@ -201,19 +201,26 @@ fn a_node_that_receives_nothing_does_not_disrupt_the_others() {
 }
 
 #[test]
-fn reads_survive_a_one_way_partition() {
+fn no_request_fails_while_a_link_is_broken_in_one_direction_or_both() {
     let net = Net::start(3, "--profile local");
     let report = run_under_load(&addresses(&net.nodes), |load| {
-        load.wait_for_writes(SOME_WRITES);
-        net.cut(2, 0);
-        // The partition outlasts the link; there is no event to wait for.
-        thread::sleep(Duration::from_millis(PEER_IDLE_MS + 1000));
+        for (from, to) in [(2, 0), (0, 2)] {
+            load.wait_for_writes(SOME_WRITES);
+            net.cut(from, to);
+            net.nodes[from].wait_for_log("does not answer directly");
+            // Full-size packets have to get through the relay too.
+            let large = from.to_string().repeat(100_000);
+            write_all(&net.nodes[from], "large", &large);
+            read_all(&net.nodes[to], "large", &large);
+        }
+        // A link without a detour would end by now; there is no event to wait for.
+        thread::sleep(Duration::from_millis(PEER_IDLE_MS));
         net.heal();
-        net.wait_listed(&[0, 1, 2], 3);
+        net.nodes[0].wait_for_log("answers directly again");
         load.wait_for_writes(SOME_WRITES);
     });
-    // Writes that need both nodes of the cut direction fail as long as it is cut.
-    assert_hit_rate("one of six directions cut", &report, 99.9);
+    assert_hit_rate("one of three links cut", &report, 100.0);
+    assert!(report.errors.is_empty() && report.failed.is_empty(), "{report}");
     for node in &net.nodes {
         assert_has_all_writes(node, &report);
     }

@@ -10,7 +10,7 @@ use ringcached_cluster::{
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
 use ringcached_control::{
-    ControlEffect, Controller, ControllerConfig, DiscoveryScope, SavedMembers,
+    ControlEffect, Controller, ControllerConfig, DiscoveryScope, FailoverMode, SavedMembers,
 };
 use ringcached_frontend::Session;
 use ringcached_gossip::GossipConfig;
@@ -233,6 +233,8 @@ impl Node {
             bootstrap_wait_most_met: Duration::ZERO,
             rediscovery_period: gossip.search_alone_period,
             detection_time: gossip.detection_time(),
+            // A request checks its lease either way, and the renewals belong to no request.
+            failover: FailoverMode::Gossip,
             discovery: DiscoveryScope::default(),
             min_nodes_for_writes: 0,
         };

@@ -60,6 +60,8 @@ pub(crate) fn members(report: &ClusterReport) -> TextTable {
     table.numbers("p99_s", |member| load(member)?.p99_s, latency).headed("P99");
     let stalled_share = |member: &MemberReport| Some(member.report.as_ref()?.stalled_share);
     table.numbers("stalled_share", stalled_share, percent).headed("STALLED").only_wide();
+    let failover_s = |member: &MemberReport| member.report.as_ref()?.failover_s;
+    table.numbers("failover_s", failover_s, latency).headed("FAILOVER").optional(6);
     table.numbers("uptime_s", uptime_s, seconds).headed("UP").optional(5);
     table
         .numbers("round_trip_s", |member| member.round_trip_s, latency)
@@ -360,8 +362,11 @@ mod tests {
         let members = vec![known, member("b", MemberState::Serving)];
         let report = ClusterReport { members, ..ClusterReport::default() };
         let lines = super::members(&report).lines(Format::Table, usize::MAX);
-        assert!(lines[1].contains(" 3.0/4.0 GiB      0          -    -  0s"), "{lines:?}");
-        assert!(lines[2].ends_with(" -      -          -    -   -"), "{lines:?}");
+        assert!(
+            lines[1].contains(" 3.0/4.0 GiB      0          -    -         -  0s"),
+            "{lines:?}"
+        );
+        assert!(lines[2].ends_with(" -      -          -    -         -   -"), "{lines:?}");
     }
 
     #[test]

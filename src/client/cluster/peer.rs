@@ -50,6 +50,8 @@ pub(super) enum LinkJob {
     Item(RequestRef),
     /// The flush with this serial.
     Flush(u64),
+    /// A job that has gone to another node, so that its reply is ignored.
+    Recalled,
 }
 
 /// A request that has been sent.
@@ -120,6 +122,13 @@ impl MuxLink {
         let all = std::mem::take(&mut self.sent).into_iter().flatten().chain(unsent).collect();
         *self = Self { writer: self.writer.take(), ..Self::default() };
         all
+    }
+
+    /// Takes all jobs, although the connection stays open.
+    pub(super) fn recall_all(&mut self) -> Vec<LinkJob> {
+        let sent = self.sent.iter_mut().flatten();
+        let sent = sent.map(|sent| std::mem::replace(&mut sent.job, LinkJob::Recalled));
+        sent.chain(self.unsent.drain(..)).collect()
     }
 
     /// Records the node's hello. Returns false if there has been one before.
@@ -317,6 +326,11 @@ impl NodePeer {
     #[inline]
     pub(super) fn is_responsive(&self) -> bool {
         self.open().is_some_and(|open| open.silence_ms <= SILENT_MS + 2 * open.round_trip_ms)
+    }
+
+    /// Whether the node has requests, and is silent or cannot execute them.
+    pub(super) fn is_stalling(&self) -> bool {
+        !self.is_idle() && self.view().is_some_and(|view| view.is_outdated || !self.is_responsive())
     }
 
     /// What the node has said, unless it cannot be reached.

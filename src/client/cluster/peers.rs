@@ -277,6 +277,18 @@ impl NodePeers {
         after.iter().chain(before).copied().find(|&peer| self.all[peer].is_responsive())
     }
 
+    /// The peers whose requests are not going to be answered, because the cluster has gone on without them.
+    pub(super) fn left_behind(&self) -> Vec<usize> {
+        let others =
+            || self.usable().filter(|peer| peer.is_responsive()).filter_map(NodePeer::view);
+        let is_left = |view| others().any(|other| other.has_gone_on_without(view));
+        let stalling = self.all.iter().filter(|(_, peer)| peer.is_stalling());
+        stalling
+            .filter(|(_, peer)| peer.view().is_some_and(is_left))
+            .map(|(peer, _)| peer)
+            .collect()
+    }
+
     /// The usable peer that was heard last, for when none is responsive.
     pub(super) fn least_silent(&self) -> Option<usize> {
         let silence_ms = |&peer: &usize| self.all[peer].open().map(OpenContact::silence_ms);

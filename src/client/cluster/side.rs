@@ -92,6 +92,12 @@ impl NodeView {
         self.has_majority == other.has_majority && self.shares_term_with(&other.serving)
     }
 
+    /// Whether a majority has gone on without a node that believed it was serving.
+    pub(super) fn has_gone_on_without(&self, other: &Self) -> bool {
+        let terms = other.serving.get(&other.node).zip(self.missing.get(&other.node));
+        self.has_majority && !self.is_outdated && terms.is_some_and(|(own, last)| own <= last)
+    }
+
     fn shares_term_with(&self, terms: &BTreeMap<u64, Term>) -> bool {
         self.serving.iter().any(|(node, term)| terms.get(node) == Some(term))
     }
@@ -292,11 +298,6 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_began_before_a_write_may_be_answered_without_it() {
-        assert_eq!(after_writes(&["a:a1b1/c1"]).last_batch_for(&view("b:a1b1c1"), at(0)), 7);
-    }
-
-    #[test]
     fn a_majority_that_still_counts_a_node_with_writes_of_its_own_is_passed_over() {
         let sides = after_writes(&["c:c1/a1b1"]);
         let views = ["a:a1b1c1", "a:a1b1/c1", "a:a1b1c2", "c:a2b2c1"];
@@ -304,6 +305,11 @@ mod tests {
             views.map(|text| sides.overlooks_minority(&view(text))),
             [true, false, false, false]
         );
+    }
+
+    #[test]
+    fn a_request_that_began_before_a_write_may_be_answered_without_it() {
+        assert_eq!(after_writes(&["a:a1b1/c1"]).last_batch_for(&view("b:a1b1c1"), at(0)), 7);
     }
 
     #[test]

@@ -278,6 +278,22 @@ impl Controller {
     pub fn is_urgent(&self) -> bool {
         self.follower.is_handing_over(self.reconciler.known())
             || self.exits.is_urgent(self.clock.now())
+            || self.reconciler.watcher_leases().is_urgent(self.clock.now())
+    }
+
+    /// When [`Controller::handle_timeout`] is needed, whatever the [pace](Controller::pace). Ask again after
+    /// every input.
+    #[must_use]
+    pub fn next_timeout(&self) -> Option<Timestamp> {
+        self.reconciler.watcher_leases().next_timeout()
+    }
+
+    /// Renews this node's watcher lease, and fences the nodes whose leases have expired.
+    ///
+    /// # Errors
+    /// See [`Controller::handle_event`].
+    pub fn handle_timeout(&mut self) -> Result<(), RingError> {
+        self.reconciler.advance_fencing(None, &mut self.out)
     }
 
     /// Whether this node knows of no cluster and may not bootstrap one, because it has met too few
@@ -331,7 +347,7 @@ impl Controller {
         }
         // If this node has just stalled, it may simply have missed the join.
         if let Some(peer) = self.reconciler.known().served_apart(event)
-            && self.authority.may_execute(now)
+            && self.authority.is_running(now)
         {
             // That starts a dispute, which decides who has to catch up.
             self.reconciler.declare_down(peer, Cause::ServedApart, now, &mut self.out)?;
@@ -452,10 +468,13 @@ impl Controller {
         };
         let is_lease_request =
             matches!(message, ControlMessage::Update(PeerUpdate::LeaseRequest(_)));
-        if !is_lease_request {
+        if !is_lease_request && !matches!(message, ControlMessage::Fencing(_)) {
             self.sleep.wake(now);
         }
         match message {
+            ControlMessage::Fencing(message) => {
+                self.reconciler.advance_fencing(Some((node, message)), &mut self.out)?;
+            }
             ControlMessage::Update(update) => {
                 self.reconciler.handle_update(link, update, now, &mut self.out);
                 if is_lease_request {
@@ -595,6 +614,8 @@ impl Controller {
         for (node, _) in self.members().iter().filter(|(_, member)| !member.is_live()) {
             self.peers.down(node);
         }
+        self.reconciler.review_watchers(now);
+        self.handle_timeout()?;
         self.reconciler.advance_read_leases(now, &mut self.out);
         self.memory.rebalance(now);
         self.server.finish_jobs();

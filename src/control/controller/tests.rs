@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::change::NextPhase;
-use crate::config::SavedMembers;
+use crate::config::{FailoverMode, SavedMembers};
 use crate::discovery::DiscoveryScope;
 use crate::draining::{DrainOutcome, HandOverScope};
 use crate::wiring::ControlParts;
@@ -39,6 +39,7 @@ fn controller_in(parts: &Arc<ReplicationParts>, state: NodeState) -> Controller 
         bootstrap_wait_most_met: Duration::ZERO,
         rediscovery_period: Duration::from_secs(1),
         detection_time: Duration::from_secs(1),
+        failover: FailoverMode::Fencing,
         discovery: DiscoveryScope::default(),
         min_nodes_for_writes: 0,
     };

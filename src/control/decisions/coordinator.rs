@@ -278,7 +278,13 @@ impl Coordinator {
             .iter()
             .filter(|&(&node, &(_, is_complete))| node != me && rings.waits_for(node, is_complete));
         let mut peers = peers.map(|(&node, &(generation, _))| (node, generation));
-        let must_pause = rings.phase == RingPhase::Fill && now < self.next_hand_over_at;
+        // A fence never changes the ring. A node that has only paused would be removed by a change under way.
+        let fenced: BTreeSet<NodeId> = known.lately_fenced().collect();
+        let must_pause = match rings.phase {
+            RingPhase::Write => !fenced.is_empty(),
+            RingPhase::Fill => now < self.next_hand_over_at,
+            _ => false,
+        };
         let is_acknowledged =
             peers.clone().all(|(node, generation)| self.has_acknowledged(node, generation))
                 && follower.has_finished_phase(state)
@@ -308,7 +314,7 @@ impl Coordinator {
             wanted,
             agreed_settings: known.agreed_settings(),
             live,
-            ended: known.membership().ended(),
+            ended: &known.membership().ended() | &fenced,
             lost: known.lost_nodes().collect(),
             is_acknowledged,
             is_established: self.established == Some(rings.ballot),

@@ -91,6 +91,7 @@ impl HeldBackSlots {
 pub struct FailoverCounters {
     failovers: AtomicU64,
     last_wait_us: AtomicU64,
+    failover_time_ms: AtomicU64,
 }
 
 impl FailoverCounters {
@@ -98,6 +99,15 @@ impl FailoverCounters {
     fn count(&self, waited: Duration) {
         self.failovers.fetch_add(1, Ordering::Relaxed);
         self.last_wait_us.store(waited.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_failover_time(&self, time: Duration) {
+        self.failover_time_ms.store(time.as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// How long the others would wait for this node if it fell silent now.
+    pub fn failover_time(&self) -> Duration {
+        Duration::from_millis(self.failover_time_ms.load(Ordering::Relaxed))
     }
 
     /// The number of failovers, and how long the slots of the last one had to wait.

@@ -74,6 +74,11 @@ impl LeaseTiming {
     }
 }
 
+/// The longest that a node asks for, whatever the size of its cluster.
+pub(super) fn peer_lease_max(term: Duration) -> Duration {
+    LeaseTiming::new(term, usize::MAX).length
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct GrantedLease {
     until: Timestamp,
@@ -112,7 +117,7 @@ impl PrimaryLeases {
             read_from,
             term,
             timing: LeaseTiming::new(term, 0),
-            inherited_until: clock.now() + LeaseTiming::new(term, usize::MAX).length,
+            inherited_until: clock.now() + peer_lease_max(term),
             wants_reads: false,
             granted: BTreeMap::new(),
             requested: BTreeMap::new(),
@@ -130,7 +135,7 @@ impl PrimaryLeases {
         out: &mut EffectQueue,
     ) -> Timestamp {
         // A node that has stalled must first see that its leases have run out.
-        if self.requested.contains_key(&node) && self.authority.may_execute(now) {
+        if self.requested.contains_key(&node) && self.authority.is_running(now) {
             self.renew(node, now + self.timing.interval / 2, now, out);
         }
         let until = now + length.min(TERM_MAX);
@@ -173,7 +178,7 @@ impl PrimaryLeases {
         self.requested.remove(&node);
     }
 
-    /// Ends all leases of a node whose process has exited.
+    /// Ends all leases of a node that has exited or is fenced.
     pub(crate) fn ended(&mut self, node: NodeId) {
         self.blocked.remove(&node);
         self.granted.remove(&node);
@@ -220,7 +225,7 @@ impl PrimaryLeases {
     /// Takes a node's answer without waiting for the next step. Call it after each of its replies.
     pub(crate) fn handle_reply(&mut self, node: NodeId, now: Timestamp) {
         // A node that has stalled must first see that its leases have run out.
-        if self.authority.may_execute(now) {
+        if self.authority.is_running(now) {
             self.take_answer(node, now);
         }
     }

@@ -2,9 +2,11 @@
 //! expired, the copies that they sent are stored, and no node relies on a mirror that they gave a
 //! term.
 
+mod fencing;
 pub(crate) mod held_back;
 pub(crate) mod leases;
 pub(crate) mod read_leases;
+pub(crate) mod watchers;
 
 use crate::effects::EffectQueue;
 use crate::failover::held_back::HeldBackSlots;
@@ -86,7 +88,7 @@ impl Takeover {
         }
     }
 
-    /// Ends all leases of a node whose process has exited.
+    /// Ends all leases of a node that has exited or is fenced.
     pub(crate) fn end_leases_of(&mut self, node: NodeId) {
         self.leases.ended(node);
         self.read_leases.end(node);

@@ -291,6 +291,11 @@ impl Knowledge {
         Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_at_least_half()
     }
 
+    /// The nodes that were fenced so recently that gossip alone would still take them for live.
+    pub(crate) fn lately_fenced(&self) -> impl Iterator<Item = NodeId> {
+        self.membership.fenced_since(self.clock.now() - self.detection_time)
+    }
+
     /// The coordinator, as far as this node knows.
     pub(crate) fn coordinator(&self) -> Option<NodeId> {
         // If all peers know that this node is about to serve, they may expect it to lead.

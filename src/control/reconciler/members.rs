@@ -31,6 +31,9 @@ impl Reconciler {
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
+        if matches!(event, MemberEvent::Down(_)) {
+            self.quarantine_if_fenced_in_stall(out)?;
+        }
         let changes = self.known.membership_mut().apply(event, now);
         self.apply_member_changes(changes, out)
     }
@@ -130,6 +133,7 @@ impl Reconciler {
             MemberChangeKind::Forgotten => {
                 self.known.membership_mut().forget(node);
                 self.peers.forget(node);
+                self.watcher_leases.forget(node);
                 self.repairs.stale.forget(node);
                 out.push(ControlEffect::Forget(node));
             }

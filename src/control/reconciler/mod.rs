@@ -5,6 +5,7 @@
 //! controller calls it.
 
 mod fallback;
+mod fences;
 mod losses;
 mod members;
 mod own_state;
@@ -19,6 +20,7 @@ use crate::configuration::NodeConfiguration;
 use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::failover::Takeover;
+use crate::failover::watchers::WatcherLeases;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
 use crate::messages::PeerUpdate;
@@ -67,6 +69,7 @@ pub(crate) struct Reconciler {
     view: ViewPublisher,
     status: StatusBoard,
     takeover: Takeover,
+    watcher_leases: WatcherLeases,
     syncs: PeerSyncs,
     transfers: RingTransfers,
     recovery: Recovery<JournalWait>,
@@ -99,6 +102,7 @@ impl Reconciler {
                 config.rediscovery_period,
                 started,
             ),
+            syncs: wiring::peer_syncs(parts, router, config, &info, started),
             known: Knowledge::new(
                 config,
                 info,
@@ -124,7 +128,13 @@ impl Reconciler {
                 config.discovery,
             ),
             takeover: wiring::takeover(parts, control, router, config),
-            syncs: wiring::peer_syncs(parts, router, started),
+            watcher_leases: WatcherLeases::new(
+                &parts.authority,
+                router,
+                &parts.clock,
+                &control.failovers,
+                config,
+            ),
             transfers: RingTransfers::new(router, &parts.repairs, &parts.namespaces),
             fallback: Fallback::default(),
             rediscovery: Rediscovery::new(config.rediscovery_period),
@@ -175,11 +185,7 @@ impl Reconciler {
                 self.known.own_mut().gossip_leftovers(false, out);
                 self.publish(out)?;
             }
-            Change::ProcessEnded(peer) => {
-                self.declare_down(peer, Cause::ProcessEnded, self.clock.now(), out)?;
-                // Gossip may have reported the node as down before, without knowing why.
-                self.takeover.end_leases_of(peer.node);
-            }
+            Change::ProcessEnded(peer) => self.declare_ended(peer, Cause::ProcessEnded, out)?,
             Change::Coordinator(ballot, node) => self.known.set_coordinator(ballot, node),
             Change::Phase(phase) => self.apply_phase(*phase, out)?,
             Change::Transfer(transfers) => self.syncs.transfer(transfers),
@@ -243,6 +249,7 @@ impl Reconciler {
         let executes = view.executes(self.known.me());
         self.takeover.leases().set_executes(executes);
         self.view.publish(view, &self.known);
+        self.watcher_leases.handle_new_view();
         self.status.publish_roster(&self.known);
         self.publish_overview();
         self.syncs.sync_new_peers(&self.known);
@@ -362,7 +369,7 @@ impl Reconciler {
                 || !self.known.is_on_ring(node)
                 || !self.known.is_on_ring(self.known.me())
         };
-        self.syncs.advance(input, &takes_values, now, out);
+        self.syncs.advance(input, &takes_values, &self.known, now, out);
     }
 }
 

@@ -71,11 +71,15 @@ impl Reconciler {
         generation: u64,
         out: &mut EffectQueue,
     ) -> Result<(), RingError> {
+        self.authority.count_rejoin();
+        self.quarantine_if_fenced_in_stall(out)?;
         self.known.own_mut().set_generation(generation);
         self.known.membership_mut().make_down_refutable();
         // The nodes that continued must receive the writes that this node accepted.
         self.syncs.forget_begun();
-        self.transition(LifecycleInput::Rejoin, out)
+        let published = self.transition(LifecycleInput::Rejoin, out);
+        self.watcher_leases.start_over();
+        published
     }
 
     pub(super) fn announce_fitness(

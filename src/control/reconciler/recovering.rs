@@ -74,7 +74,7 @@ impl Reconciler {
                 writes.into_iter().for_each(JournalWait::finish);
             }
             RecoveryCommand::Fail(writes) => writes.into_iter().for_each(JournalWait::fail),
-            RecoveryCommand::Resync(node) => self.syncs.resync(node),
+            RecoveryCommand::Resync(node) => self.syncs.resync(node, &self.known),
             RecoveryCommand::InvalidateMirrors => self.view.invalidate_mirrors(),
             RecoveryCommand::MarkIncomplete => {
                 let version_time = self.store.versions().version_time(now);

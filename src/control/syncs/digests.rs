@@ -18,13 +18,15 @@
 //! its own clock: they are always listed. A change of expiry is not covered, because it has no
 //! version of its own. Two different slots have equal 64-bit digests by accident once in 10^19 slots.
 
+use super::baseline::GapQuestion;
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::CallOutcome;
-use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Marks, SyncCounters, SyncReason, SyncScope};
+use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_replication::{GapFilter, Marks, SyncCounters, SyncReason, SyncScope};
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
+use ringcached_store::{Fingerprints, Store};
+use ringcached_sync::SlotSet;
 use ringcached_wire::SYNC_ENTRIES_MAX;
 use std::mem;
 
@@ -35,10 +37,20 @@ const COMPARES_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct DigestComparison {
     to: NodeId,
+    /// Its answer may make the digests needless.
+    gaps: Option<AskedGaps>,
     /// Slots to ask for, taken from the end.
     remaining: Vec<u32>,
     in_flight: Vec<(Vec<u32>, Answers)>,
     scope: SyncScope,
+}
+
+#[derive(Debug)]
+struct AskedGaps {
+    call: Answers,
+    since: Timestamp,
+    /// The slots that differ whatever the answer.
+    undelivered: SlotSet,
 }
 
 /// The progress of a comparison.
@@ -53,8 +65,22 @@ pub(crate) enum ComparisonState {
 impl DigestComparison {
     pub(crate) fn begin(to: NodeId, marks: Marks, reason: SyncReason) -> Self {
         let remaining = marks.slots.iter().collect();
-        let scope = SyncScope { reason, slots: marks.slots, differing: marks.missed };
-        Self { to, remaining, in_flight: Vec::new(), scope }
+        let scope = SyncScope { reason, slots: marks.slots, differing: marks.missed, gaps: None };
+        Self { to, gaps: None, remaining, in_flight: Vec::new(), scope }
+    }
+
+    /// Like [`Self::begin`], but first asks the node whether it can name the keys that it lacks.
+    pub(crate) fn begin_with_gaps(
+        to: NodeId,
+        mut marks: Marks,
+        GapQuestion { since, had_caught_up }: GapQuestion,
+        now: Timestamp,
+        out: &mut EffectQueue,
+    ) -> Self {
+        let call = ControlCall::AskGaps { since_ms: since.unix_ms(), had_caught_up };
+        let call = out.call(vec![to], call, now);
+        let gaps = Some(AskedGaps { call, since, undelivered: mem::take(&mut marks.undelivered) });
+        Self { gaps, ..Self::begin(to, marks, SyncReason::Stale) }
     }
 
     /// Continues the comparison.
@@ -65,6 +91,22 @@ impl DigestComparison {
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> ComparisonState {
+        if let Some(AskedGaps { call, since, undelivered }) = &mut self.gaps {
+            match call.take() {
+                None => return ComparisonState::UnderWay,
+                Some(CallOutcome::Answered(bytes)) => {
+                    let named = bytes.as_chunks().0.iter().map(|key| u32::from_le_bytes(*key));
+                    let mut keys = Fingerprints::default();
+                    keys.add(&named.collect::<Vec<_>>());
+                    self.scope.gaps =
+                        Some(GapFilter { keys, written_from: Version::start_of(*since) });
+                    self.scope.differing = mem::take(undelivered);
+                    return ComparisonState::Over(mem::take(&mut self.scope));
+                }
+                Some(CallOutcome::Refused) => self.gaps = None,
+                Some(_) => return ComparisonState::Lost,
+            }
+        }
         for (slots, call) in mem::take(&mut self.in_flight) {
             match call.take() {
                 None => self.in_flight.push((slots, call)),
@@ -126,7 +168,8 @@ mod tests {
             let parts = parts_of(&[NodeId(1), OTHER], &Arc::new(AtomicU64::new(START_MS)));
             let link = Arc::new(Link::detached(OTHER, 1, 1 << 24, || {}));
             parts.peers.linked(&link);
-            let marks = Marks { slots: (0..slots).collect(), missed: (0..1).collect() };
+            let marks =
+                Marks { slots: (0..slots).collect(), missed: (0..1).collect(), ..Marks::default() };
             let comparison = DigestComparison::begin(OTHER, marks, SyncReason::Stale);
             let mut scene = Self { worker: Worker::new(&parts, 0), parts, link, comparison };
             assert!(matches!(scene.step(), ComparisonState::UnderWay));

@@ -1,12 +1,14 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
+pub(crate) mod baseline;
 mod digests;
 pub(crate) mod ring_transfers;
 pub(crate) mod slot_sync;
 
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
-use ringcached_cluster::{Fitness, MemberChange, MemberChangeKind, NodeState};
+use baseline::SyncBaseline;
+use ringcached_cluster::{ClusterView, MemberChange, MemberChangeKind, NodeState};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{Repairs, Router};
 use ringcached_ring::NodeId;
@@ -21,6 +23,7 @@ pub(crate) struct PeerSyncs {
     repairs: Arc<Repairs>,
     router: Rc<Router>,
     sync: SlotSync,
+    baseline: SyncBaseline,
     /// Peers that this node has begun to sync, with their generations.
     begun: BTreeMap<NodeId, u64>,
     /// The last join of each live peer for which a sync has begun.
@@ -33,7 +36,7 @@ struct JoinId {
     generation: u64,
     /// Changes if the node has served in between.
     serves_since: u64,
-    fitness: Fitness,
+    has_withdrawn: bool,
     ring: u64,
 }
 
@@ -44,7 +47,7 @@ impl JoinId {
         (info.state == NodeState::Joining).then(|| Self {
             generation: info.generation,
             serves_since: info.serves_since,
-            fitness: info.fitness,
+            has_withdrawn: info.fitness.is_withdrawn(),
             ring: known.ring_fingerprint(),
         })
     }
@@ -60,11 +63,17 @@ pub(crate) struct SyncInput {
 }
 
 impl PeerSyncs {
-    pub(crate) fn new(repairs: &Arc<Repairs>, router: &Rc<Router>, sync: SlotSync) -> Self {
+    pub(crate) fn new(
+        repairs: &Arc<Repairs>,
+        router: &Rc<Router>,
+        sync: SlotSync,
+        baseline: SyncBaseline,
+    ) -> Self {
         Self {
             repairs: Arc::clone(repairs),
             router: Rc::clone(router),
             sync,
+            baseline,
             begun: BTreeMap::new(),
             joins: BTreeMap::new(),
         }
@@ -92,7 +101,7 @@ impl PeerSyncs {
         let live = known.membership().live_others();
         self.joins.retain(|node, _| live.binary_search(node).is_ok());
         for node in live {
-            let generation = known.members().find(node).map_or(0, |member| member.generation);
+            let generation = generation_of(node, known);
             if self.begun.insert(node, generation) != Some(generation) {
                 self.sync_peer(node, known);
             }
@@ -102,6 +111,7 @@ impl PeerSyncs {
     /// Makes every peer count as new.
     pub(crate) fn forget_begun(&mut self) {
         self.begun.clear();
+        self.baseline.record_rejoin();
     }
 
     /// Starts the syncs of the owners that catch up again, because they own other slots now.
@@ -129,17 +139,20 @@ impl PeerSyncs {
 
     fn sync_peer(&mut self, node: NodeId, known: &Knowledge) {
         self.joins.extend(JoinId::of(node, known).map(|join| (node, join)));
+        self.baseline.record_catch_up(node, generation_of(node, known));
         self.sync.sync_node(node, known.membership().info_version(node), known.ring_fingerprint());
     }
 
     /// Sends a node whatever it lacks of the slots that both keep.
-    pub(crate) fn resync(&mut self, node: NodeId) {
+    pub(crate) fn resync(&mut self, node: NodeId, known: &Knowledge) {
+        self.baseline.record_catch_up(node, generation_of(node, known));
         self.sync.catch_up(node, self.router.slots_kept_with(node));
     }
 
     /// Sends each node these slots, as far as they differ.
     pub(crate) fn transfer(&mut self, transfers: Vec<(NodeId, Vec<u32>)>) {
         for (node, slots) in transfers {
+            self.baseline.clear();
             self.sync.schedule_sync(node, slots);
         }
     }
@@ -175,19 +188,42 @@ impl PeerSyncs {
         self.sync.check_soon();
     }
 
+    /// Whether all owners serve, and none is known to lack anything that this node has.
+    fn are_all_in_sync(&self, now: Timestamp) -> bool {
+        let all_serve = |view: &ClusterView| {
+            view.roster().on_read_ring().all(|owner| view.roster().executes(owner))
+        };
+        self.sync.is_idle()
+            && self.repairs.purges.hidden_slots() == 0
+            && self.router.is_up_to_date(now)
+            && self.router.view(all_serve)
+    }
+
     pub(crate) fn advance(
         &mut self,
         input: SyncInput,
         takes_values: &dyn Fn(NodeId) -> bool,
+        known: &Knowledge,
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
-        self.sync.step(takes_values, now, out);
+        let ring = known.ring_fingerprint();
+        if input.is_settled && self.are_all_in_sync(now) {
+            self.baseline.set(self.sync.version_time(now), ring);
+        }
+        let question = |node| {
+            self.baseline.question(node, generation_of(node, known), ring, &self.repairs.gaps)
+        };
+        self.sync.step(takes_values, question, now, out);
         self.sync.step_check(input.is_settled, now, out);
         if !input.awaits_seeds {
             self.sync.notify_synced(now, out);
         }
     }
+}
+
+fn generation_of(node: NodeId, known: &Knowledge) -> u64 {
+    known.members().find(node).map_or(0, |member| member.generation)
 }
 
 impl fmt::Debug for PeerSyncs {

@@ -3,6 +3,7 @@
 //! A sync begins when a node joins or returns, when it becomes an owner, when a copy did not reach
 //! it, and from time to time without any of these reasons.
 
+use super::baseline::GapQuestion;
 use super::digests::{ComparisonState, DigestComparison};
 use crate::effects::EffectQueue;
 use crate::timing::{ANTI_ENTROPY_PERIOD, SETTLING_TIME};
@@ -146,6 +147,11 @@ impl SlotSync {
         self.stop_comparison(node);
     }
 
+    /// A time by the clock of versions.
+    pub(crate) fn version_time(&self, now: Timestamp) -> Timestamp {
+        self.store.versions().version_time(now)
+    }
+
     /// Whether no node is known to lack anything.
     pub(crate) fn is_idle(&self) -> bool {
         self.to_notify.is_empty() && self.repairs.stale.are_all_synced()
@@ -155,6 +161,7 @@ impl SlotSync {
     pub(crate) fn step(
         &mut self,
         takes_values: &dyn Fn(NodeId) -> bool,
+        question: impl Fn(NodeId) -> Option<GapQuestion>,
         now: Timestamp,
         out: &mut EffectQueue,
     ) {
@@ -163,7 +170,11 @@ impl SlotSync {
                 continue;
             }
             let marks = self.repairs.stale.begin_sync(to);
-            if self.store.stats().items > 0 {
+            let is_explained = marks.undelivered.len() == marks.slots.len();
+            if let Some(question) = question(to).filter(|_question| !is_explained) {
+                let comparison = DigestComparison::begin_with_gaps(to, marks, question, now, out);
+                self.comparisons.insert(to, comparison);
+            } else if self.store.stats().items > 0 {
                 self.comparisons.insert(to, DigestComparison::begin(to, marks, SyncReason::Stale));
             } else {
                 // An empty node has nothing to compare, but may have tombstones.

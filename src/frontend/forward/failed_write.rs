@@ -2,7 +2,7 @@
 
 use super::dispatcher::Dispatcher;
 use super::requests::State;
-use ringcached_protocol::item::{Failure, Op};
+use ringcached_protocol::item::Op;
 use ringcached_wire::WriteTag;
 
 /// Does what is owed for a request that has ended in this state. Call it once for each request, in their
@@ -10,9 +10,9 @@ use ringcached_wire::WriteTag;
 #[inline]
 pub(super) fn settle(dispatcher: &Dispatcher, number: usize, state: &State) {
     if !matches!(state, State::Answered(..)) {
-        // The proxy either sends such a write again, or has finished it long ago.
-        let is_returned = matches!(state, State::Failed(Failure::MaybeRetried));
-        if dispatcher.requests().outdates_item(number) && !is_returned {
+        // A proxy cleans up itself, and only it knows whether the write has succeeded through another node.
+        let is_proxied = dispatcher.clock().has_own_deadline();
+        if dispatcher.requests().outdates_item(number) && !is_proxied {
             hide_and_remove(dispatcher, number);
         }
     } else if !dispatcher.worker().removals().is_empty() {

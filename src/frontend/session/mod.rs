@@ -308,7 +308,9 @@ impl ConnectionHandler for Session {
         }
         match self.input.unfinished.as_deref_mut() {
             Some(Unfinished::Watch(watcher)) => watcher.has_lines(waker),
-            Some(Unfinished::Mux(mux)) => mux.has_replies(waker),
+            Some(Unfinished::Mux(mux)) => {
+                mux.has_replies(ClientContext::new(&self.thread, self.connection.as_deref()), waker)
+            }
             _ => self.input.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker)),
         }
     }

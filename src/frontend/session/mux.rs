@@ -50,6 +50,8 @@ pub(super) struct MuxSession {
 #[derive(Debug, Default)]
 pub(super) struct MuxPlace {
     told_view: Option<ToldView>,
+    /// How often the node had rejoined when the connection began.
+    rejoins: u64,
     /// The head of a frame whose large value is still to arrive.
     head: Vec<u8>,
     /// Bytes still to arrive of a value that was refused.
@@ -95,7 +97,7 @@ impl MuxSession {
         };
         MuxReply::Hello { node: client.worker().router().me().0, limits }
             .write_head(0, out.bytes());
-        Self::default()
+        Self::at(MuxPlace { rejoins: client.worker().router().rejoins(), ..MuxPlace::default() })
     }
 
     /// Goes on where a session on another worker has left off.
@@ -115,6 +117,10 @@ impl MuxSession {
         input: &[u8],
         out: &mut Output,
     ) -> Progress {
+        if self.is_superseded(client.context) {
+            *self = Self::at(mem::take(&mut self.place));
+            return Progress { used: input.len(), next: Next::Close };
+        }
         self.tell_view(client.context, out);
         self.write_ready(client.context, out);
         let held_bytes_max = if client.pressure == Pressure::None {
@@ -143,6 +149,9 @@ impl MuxSession {
         let Ok(Some(MuxFrame { head: MuxRequest::Item(item), .. })) = MuxFrame::parse(&head) else {
             return;
         };
+        if self.is_superseded(client.context) {
+            return;
+        }
         self.tell_view(client.context, out);
         let timer = BatchTimer::start(client.context);
         let mut batch = RequestBatch::new(client.context, client.pressure);
@@ -152,12 +161,22 @@ impl MuxSession {
     }
 
     /// Whether there are replies to write. If not, `waker` is woken when there may be.
-    pub(super) fn has_replies(&mut self, waker: &Waker) -> bool {
+    pub(super) fn has_replies(&mut self, client: ClientContext<'_>, waker: &Waker) -> bool {
+        if self.is_superseded(client) {
+            return true;
+        }
         let context = &mut Context::from_waker(waker);
         while let Poll::Ready(Some(ready)) = self.waiting.poll_next_unpin(context) {
             self.ready.push(ready);
         }
         !self.ready.is_empty()
+    }
+
+    /// Whether the node has been taken for down since the connection began. Its client may then have finished
+    /// the open requests at another node, so none of them may take another step.
+    #[inline]
+    fn is_superseded(&self, client: ClientContext<'_>) -> bool {
+        client.worker().router().rejoins() != self.place.rejoins
     }
 
     /// Whether any request has yet to be answered.
@@ -339,7 +358,10 @@ impl MuxSession {
         if gate.is_some_and(|gate| !gate.is_logged_in()) {
             return Step::Close(0);
         }
-        if gate.is_none_or(|gate| gate.admits_flush(client, flush.prefix, format, out)) {
+        // The client may have finished it elsewhere, and it would now remove what has been written since.
+        if client.worker().router().may_be_fenced(client.now()) {
+            format.write(MuxResult::Late, out.bytes());
+        } else if gate.is_none_or(|gate| gate.admits_flush(client, flush.prefix, format, out)) {
             let serve = |batch: &mut RequestBatch<'_>, out: &mut Output| {
                 admin::flush::multiplexed(batch, admin::keys_of(gate), flush, format, out);
             };

@@ -27,10 +27,12 @@ use crate::statistics::snapshot::{NodeSnapshot, PeriodCounts};
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;
 use ringcached_calls::{OverviewCell, Peers};
+use ringcached_cluster::Member;
 use ringcached_control::{
     ClientRoster, ControlParts, Departures, FailoverCounters, Inspection, NodeConfiguration,
 };
 use ringcached_frontend::StatsWriter;
+use ringcached_links::AddressBook;
 use ringcached_protocol::item::Timestamp;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{
@@ -46,6 +48,7 @@ use ringcached_telemetry::{
     RequestStats, Verbosity, Watchers, heaviest,
 };
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 /// Keys in `stats hotkeys`, by each order.
 const HOT_KEYS_SHOWN: usize = 20;
@@ -88,6 +91,7 @@ pub(crate) struct Statistics {
     departures: Arc<Mutex<Departures>>,
     roster: Published<ClientRoster>,
     failovers: Arc<FailoverCounters>,
+    addresses: AddressBook,
     inspection: Inspection,
 }
 
@@ -135,8 +139,16 @@ impl Statistics {
             departures: Arc::clone(&control.departures),
             roster: control.roster.clone(),
             failovers: Arc::clone(&control.failovers),
+            addresses: control.addresses.clone(),
             inspection: control.inspection.clone(),
         }
+    }
+
+    /// The live nodes that this one only reaches through a third.
+    fn relayed_nodes(&self) -> Vec<NodeId> {
+        let overview = self.overviews.last();
+        let is_live = |&node: &NodeId| overview.members.find(node).is_some_and(Member::is_live);
+        self.addresses.relayed_nodes(Instant::now()).into_iter().filter(is_live).collect()
     }
 
     /// Grows while transfers come further, or the node deletes items that it no longer owns.

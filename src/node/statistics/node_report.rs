@@ -102,6 +102,12 @@ fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
     let silent = live.filter(|&(node, _)| statistics.peers.breakers().is_open(node));
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
+        failover_s: Some(statistics.failovers.failover_time().as_secs_f64()),
+        relayed_peers: statistics
+            .relayed_nodes()
+            .into_iter()
+            .map(|node| overview.name(node))
+            .collect(),
         nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
         progress_steps: statistics.progress_steps(),
         ..report

@@ -3,6 +3,7 @@
 use super::epoch::{Epoch, ProcessId};
 use super::history::NodeHistory;
 use super::log::WriterProgress;
+use super::{EpochState, Journal};
 use std::collections::BTreeMap;
 
 /// What one node tells another. With all its records, it is also what a warm file keeps.
@@ -47,6 +48,15 @@ pub struct PeerTerms {
 }
 
 impl EpochReport {
+    /// The journals of the closed epochs from which the sender was absent.
+    pub(crate) fn missed_journals(&self) -> impl Iterator<Item = &Journal> {
+        let missed = self.epochs.iter().filter(|epoch| epoch.was_missed_by(&self.processes));
+        missed.filter_map(|epoch| match &epoch.state {
+            EpochState::Closed(journal) => Some(&**journal),
+            EpochState::Open | EpochState::Abandoned => None,
+        })
+    }
+
     pub(super) fn sender(&self) -> Option<ProcessId> {
         self.processes.last().copied()
     }

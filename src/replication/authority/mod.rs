@@ -12,13 +12,17 @@ use ringcached_protocol::item::{Failure, Timestamp};
 use ringcached_ring::NodeId;
 use ringcached_sync::{SharedSlotSet, SlotSet};
 use ringcached_wire::Role;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// What this node may do. The controller grants and withdraws it, and every thread asks.
 #[derive(Debug)]
 pub struct Authority {
     me: NodeId,
     leases: HeldLeases,
+    /// When the lease from its watchers expires, in Unix milliseconds.
+    watcher_lease_ms: AtomicU64,
+    /// How often this node has rejoined after the others had taken it for down.
+    rejoins: AtomicU64,
     stalls: StallWatch,
     /// Slots that this node has taken over from other primaries, and must not serve yet.
     held_back: SharedSlotSet,
@@ -55,6 +59,8 @@ impl Authority {
         Self {
             me,
             leases: HeldLeases::default(),
+            watcher_lease_ms: AtomicU64::new(u64::MAX),
+            rejoins: AtomicU64::new(0),
             stalls: StallWatch::default(),
             held_back: SharedSlotSet::new(slots),
             stepped_down: AtomicBool::new(false),
@@ -201,10 +207,43 @@ impl Authority {
         self.stepped_down.store(false, Ordering::SeqCst);
     }
 
-    /// Whether this node can still rely on being the primary of its slots: it has neither stalled
-    /// nor stepped down.
+    /// Sets until when no other node can have fenced this one.
+    pub fn set_watcher_lease(&self, until: Timestamp) {
+        self.watcher_lease_ms.store(until.unix_ms(), Ordering::Release);
+    }
+
+    /// Whether this node may answer from its own memory a request that has arrived by `now`.
     #[inline]
     pub fn may_execute(&self, now: Timestamp) -> bool {
+        !self.may_be_fenced(now) && self.is_running(now)
+    }
+
+    /// Whether the lease from this node's watchers has expired.
+    #[inline]
+    pub fn may_be_fenced(&self, now: Timestamp) -> bool {
+        now.unix_ms() >= self.watcher_lease_ms.load(Ordering::Acquire)
+    }
+
+    /// Refuses the writes that have waited through a stall in which this node was fenced. None of them can have
+    /// been executed since, because the node has no lease, and the others refuse its calls until it rejoins.
+    pub fn refuse_old_requests(&self, now: Timestamp) {
+        self.stalls.mark_replaced(now);
+    }
+
+    /// Call it before the others can hear that this node rejoins.
+    pub fn count_rejoin(&self) {
+        self.rejoins.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// How often this node has rejoined after the others had taken it for down.
+    #[inline]
+    pub fn rejoins(&self) -> u64 {
+        self.rejoins.load(Ordering::SeqCst)
+    }
+
+    /// Whether this node has neither stalled nor stepped down.
+    #[inline]
+    pub fn is_running(&self, now: Timestamp) -> bool {
         self.is_in_service() && self.stalls.has_ticked_lately(now)
     }
 

@@ -25,8 +25,13 @@ impl StallWatch {
     /// Must be called before each tick.
     pub(crate) fn check_leases(&self, leases: &HeldLeases, now: Timestamp) {
         if self.has_lost(leases, now) {
-            self.replaced.store(now.unix_ms(), Ordering::Release);
+            self.mark_replaced(now);
         }
+    }
+
+    /// Records that other nodes may have taken over during a stall that has just ended.
+    pub(crate) fn mark_replaced(&self, now: Timestamp) {
+        self.replaced.store(now.unix_ms(), Ordering::Release);
     }
 
     pub(crate) fn tick(&self, now: Timestamp) {

@@ -93,7 +93,7 @@ impl Replicator {
                 self.repairs.stale.mark_withheld(node, view.slot(hash));
             }
             if !view.roster().keeps_copies(owner) {
-                self.repairs.stale.mark_missed(node, [view.slot(hash)]);
+                self.repairs.stale.mark_skipped(node, view.slot(hash));
                 if is_required {
                     batch.leave_out(node);
                 }

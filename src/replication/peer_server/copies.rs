@@ -11,7 +11,7 @@ use ringcached_links::Link;
 use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
-use ringcached_recovery::Trust;
+use ringcached_recovery::{KeyGaps, Trust};
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, WritePace};
@@ -24,6 +24,7 @@ use std::sync::Arc;
 pub(super) struct CopyReceiver {
     worker: Rc<Worker>,
     trust: Arc<Trust>,
+    gaps: Arc<KeyGaps>,
     flushes: Arc<Flushes>,
     remotes: Arc<Remotes>,
 }
@@ -32,12 +33,14 @@ impl CopyReceiver {
     pub(super) fn new(
         worker: &Rc<Worker>,
         trust: &Arc<Trust>,
+        gaps: &Arc<KeyGaps>,
         flushes: &Arc<Flushes>,
         remotes: &Arc<Remotes>,
     ) -> Self {
         Self {
             worker: Rc::clone(worker),
             trust: Arc::clone(trust),
+            gaps: Arc::clone(gaps),
             flushes: Arc::clone(flushes),
             remotes: Arc::clone(remotes),
         }
@@ -79,6 +82,7 @@ impl CopyReceiver {
         let mut executor = Executor::new(&self.worker);
         let mut worst = CopyOutcome::Accepted;
         let mut late = Vec::new();
+        let mut turned_away = Vec::new();
         if Version(message.floor) > self.worker.store().flushes().flush_floor(now) {
             self.flushes.apply_floor(Version(message.floor));
         }
@@ -100,11 +104,18 @@ impl CopyReceiver {
                 let item = if takes_value { item } else { &without_value(item) };
                 let outcome =
                     self.store_copy(&mut executor, link.node(), placed, source, item, now);
+                // No journal names these keys, because this node was present for their writes.
+                if !takes_value || outcome == CopyOutcome::Late {
+                    turned_away.push(hash.fingerprint());
+                }
                 if outcome == CopyOutcome::Late {
                     late.extend(hash.0.to_le_bytes());
                 }
                 worst = worst.max(outcome);
             }
+        }
+        if !turned_away.is_empty() {
+            self.gaps.add_keys(&turned_away, self.worker.store().versions().version_time(now));
         }
         // No client waits for the invalidations that the copies may have caused.
         drop(executor.finish());

@@ -27,8 +27,8 @@ use ringcached_ring::KeyHash;
 use ringcached_store::RECENT_READS_MAX;
 use ringcached_telemetry::ForecastExchange;
 use ringcached_wire::{
-    BULK_LANE, CompareDigests, CompareItems, Flush, HandOverOutbox, HandOverRemovals, Inspect,
-    Inspected, Invalidate, Message, NamespacesNotice, REPLICATE_ITEMS_MAX, RecentReads,
+    AskGaps, BULK_LANE, CompareDigests, CompareItems, Flush, HandOverOutbox, HandOverRemovals,
+    Inspect, Inspected, Invalidate, Message, NamespacesNotice, REPLICATE_ITEMS_MAX, RecentReads,
     SYNC_ENTRIES_MAX, SyncAnswer,
 };
 use std::rc::Rc;
@@ -90,7 +90,13 @@ impl PeerServer {
                 &parts.telemetry.delays,
                 notify,
             ),
-            copies: CopyReceiver::new(worker, &parts.trust, &parts.flushes, &parts.remotes),
+            copies: CopyReceiver::new(
+                worker,
+                &parts.trust,
+                &parts.repairs.gaps,
+                &parts.flushes,
+                &parts.remotes,
+            ),
             reads: ReadSharing::new(parts.me, &parts.store, &parts.view, &parts.namespaces),
             refills: Refills::default(),
             inspector,
@@ -146,6 +152,7 @@ impl PeerServer {
             &Message::CompareDigests(CompareDigests { call, slots }) => {
                 self.send_digests(link, call, slots)?;
             }
+            &Message::AskGaps(question) => self.send_gaps(link, question),
             Message::CompareItems(list) => self.judge_items(link, list, now)?,
             &Message::Flush(flush) => self.flush(link, flush),
             Message::Clocks(clocks) => {
@@ -247,6 +254,15 @@ impl PeerServer {
             }
         }
         Ok(())
+    }
+
+    fn send_gaps(&self, link: &Link, AskGaps { call, since_ms, had_caught_up }: AskGaps) {
+        let since = Timestamp::from_unix_ms(since_ms);
+        let Some(keys) = self.repairs.gaps.keys_since(since, had_caught_up) else {
+            return acknowledge(link, call, false);
+        };
+        let bytes: Vec<u8> = keys.into_iter().flat_map(u32::to_le_bytes).collect();
+        respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &bytes }));
     }
 
     /// Answers the first step of a slot sync.

@@ -3,7 +3,8 @@
 //! Writes reach the other owners as they happen. Whatever else makes two copies differ is mended by
 //! one mechanism, the slot sync. A node syncs some slots of another one in two steps:
 //!
-//! 1. They compare the digests of the slots, and leave out those that are equal.
+//! 1. The sender asks the receiver for its [`KeyGaps`], and leaves out all other keys. If the receiver
+//!    cannot name them, they compare the digests of the slots, and leave out those that are equal.
 //! 2. The sender lists its items by hash and version, and sends those that the receiver asks for
 //!    ([`pass`], [`verdict`]).
 //!
@@ -28,7 +29,7 @@ use crate::repair::counters::SyncCounters;
 use crate::repair::stale_slots::StaleSlots;
 use crate::repair::transfers::Transfers;
 use ringcached_protocol::item::Version;
-use ringcached_recovery::Purges;
+use ringcached_recovery::{KeyGaps, Purges};
 use ringcached_telemetry::{RecentDrops, RecentLosses};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +46,8 @@ pub struct Repairs {
     pub sync_counters: SyncCounters,
     /// The removal of items that this node must no longer serve.
     pub purges: Arc<Purges>,
+    /// What this node may lack.
+    pub gaps: Arc<KeyGaps>,
     /// Why items were dropped lately.
     pub drops: RecentDrops,
     /// The keys that lost all their copies lately.

@@ -62,12 +62,6 @@ impl Part {
         Self { node, scope, outcome: TransferOutcome::Done, postponed, left_over: Vec::new() }
     }
 
-    fn lists(&self, slot: u32, item: &StoredItem<'_>) -> bool {
-        // Tombstones are in no digest.
-        let slots = if item.is_tombstone() { &self.scope.slots } else { &self.scope.differing };
-        slots.contains(slot)
-    }
-
     pub(super) fn is_periodic(&self) -> bool {
         self.scope.reason == SyncReason::Periodic
     }
@@ -358,7 +352,8 @@ impl Pass {
         for _ in 0..SCANS_MAX {
             let has_more = store.replica().list(&mut self.walk, now, |hash, _, item| {
                 let slot = store.replica().slot(hash);
-                for part in self.parts.values().filter(|part| part.lists(slot, item)) {
+                let lists_it = |part: &&Part| part.scope.includes(hash, slot, item);
+                for part in self.parts.values().filter(lists_it) {
                     let listed = listed(hash, item, now);
                     let bytes = ITEM_BYTES_MIN + item.value_len();
                     let (entries, encoded) = lists.entry(part.node).or_default();

@@ -44,7 +44,9 @@ struct StaleCopies {
 #[derive(Debug)]
 struct SharedMarks {
     may_differ: SharedSlotSet,
-    missed: SharedSlotSet,
+    /// Writes were not sent, because the node was down. It learns of those from the journals.
+    skipped: SharedSlotSet,
+    undelivered: SharedSlotSet,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,32 +67,41 @@ pub struct Marks {
     /// Those in which a write of this node is known not to have arrived. Equal digests prove nothing
     /// for them, because a change of expiry is in no digest.
     pub missed: SlotSet,
+    /// Those of them in which the node may not know what it has missed.
+    pub undelivered: SlotSet,
 }
 
 impl SharedMarks {
     fn new(slots: u32) -> Self {
-        Self { may_differ: SharedSlotSet::new(slots), missed: SharedSlotSet::new(slots) }
+        let [may_differ, skipped, undelivered] = [slots; 3].map(SharedSlotSet::new);
+        Self { may_differ, skipped, undelivered }
+    }
+
+    fn kinds(&self) -> [&SharedSlotSet; 3] {
+        [&self.may_differ, &self.skipped, &self.undelivered]
     }
 
     fn is_empty(&self) -> bool {
-        self.may_differ.is_empty() && self.missed.is_empty()
+        self.kinds().into_iter().all(SharedSlotSet::is_empty)
+    }
+
+    fn has_missed(&self) -> bool {
+        !self.skipped.is_empty() || !self.undelivered.is_empty()
     }
 
     fn snapshot(&self) -> Marks {
-        let missed = self.missed.snapshot();
-        let mut slots = self.may_differ.snapshot();
+        let [mut slots, mut missed, undelivered] = self.kinds().map(SharedSlotSet::snapshot);
+        missed.insert_all(&undelivered);
         slots.insert_all(&missed);
-        Marks { slots, missed }
+        Marks { slots, missed, undelivered }
     }
 
     fn move_to(&self, other: &Self) {
-        self.may_differ.move_to(&other.may_differ);
-        self.missed.move_to(&other.missed);
+        self.kinds().into_iter().zip(other.kinds()).for_each(|(from, to)| from.move_to(to));
     }
 
     fn clear(&self) {
-        self.may_differ.clear();
-        self.missed.clear();
+        self.kinds().into_iter().for_each(SharedSlotSet::clear);
     }
 }
 
@@ -114,6 +125,7 @@ impl StaleCopies {
         let [mut all, taken] = self.marks().map(SharedMarks::snapshot);
         all.slots.insert_all(&taken.slots);
         all.missed.insert_all(&taken.missed);
+        all.undelivered.insert_all(&taken.undelivered);
         all
     }
 
@@ -155,7 +167,12 @@ impl StaleSlots {
 
     /// Marks slots in which a node missed a write.
     pub(crate) fn mark_missed(&self, node: NodeId, slots: impl IntoIterator<Item = u32>) {
-        self.add(node, slots, |copies| &copies.new.missed);
+        self.add(node, slots, |copies| &copies.new.undelivered);
+    }
+
+    /// Marks a slot in which a write was not sent to a node that is absent.
+    pub(crate) fn mark_skipped(&self, node: NodeId, slot: u32) {
+        self.add(node, [slot], |copies| &copies.new.skipped);
     }
 
     pub(crate) fn mark_keys_missed(&self, node: NodeId, keys: &[KeyHash]) {
@@ -174,7 +191,7 @@ impl StaleSlots {
     /// differ. A sync that is being retried gets no extra attempts.
     pub fn release_withheld(&self) {
         for copies in self.copies.load().values().filter(|copies| !copies.withheld.is_empty()) {
-            copies.withheld.move_to(&copies.new.missed);
+            copies.withheld.move_to(&copies.new.undelivered);
         }
     }
 
@@ -182,7 +199,7 @@ impl StaleSlots {
     #[must_use]
     pub fn has_missed(&self, node: NodeId) -> bool {
         let has_missed = |copies: &StaleCopies| {
-            copies.marks().iter().any(|marks| !marks.missed.is_empty())
+            copies.marks().into_iter().any(SharedMarks::has_missed)
                 && !copies.attempts().are_refused()
         };
         self.look(node, has_missed).unwrap_or(false)

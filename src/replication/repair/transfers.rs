@@ -2,7 +2,9 @@
 //! the control thread, and the transfer thread carries them out.
 
 use crate::copies::batch::CopyCall;
-use ringcached_ring::NodeId;
+use ringcached_protocol::item::Version;
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{Fingerprints, StoredItem};
 use ringcached_sync::{Locked, SlotSet};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -347,6 +349,17 @@ pub struct SyncScope {
     pub slots: SlotSet,
     /// Those whose items may differ.
     pub differing: SlotSet,
+    /// What may differ in the other slots, if the receiver has named its gaps.
+    pub gaps: Option<GapFilter>,
+}
+
+/// The items that a node may have come to lack since some moment.
+#[derive(Clone, Debug)]
+pub struct GapFilter {
+    /// The keys that it has named.
+    pub keys: Fingerprints,
+    /// It may not know of all writes from this version on. It forgets the copies that it has turned away if it restarts.
+    pub written_from: Version,
 }
 
 impl SyncScope {
@@ -354,6 +367,18 @@ impl SyncScope {
     #[must_use]
     pub fn all_of(slots: SlotSet) -> Self {
         Self { differing: slots.clone(), slots, ..Self::default() }
+    }
+
+    /// Whether the sync covers an item or a tombstone in this slot.
+    pub(super) fn includes(&self, hash: KeyHash, slot: u32, item: &StoredItem<'_>) -> bool {
+        let may_differ = || match &self.gaps {
+            Some(GapFilter { keys, written_from }) => {
+                item.meta().version >= *written_from || keys.contains(hash.fingerprint())
+            }
+            // Tombstones are in no digest.
+            None => item.is_tombstone(),
+        };
+        self.differing.contains(slot) || self.slots.contains(slot) && may_differ()
     }
 }
 

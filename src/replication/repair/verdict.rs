@@ -53,6 +53,7 @@ pub(crate) fn judge_list(
         if worker.router().executes(me) { Version(u64::MAX) } else { repairs.last_own_version() };
     let was_spared =
         |item: &ListedItem| item.version <= copies_added_at || is_taking_over(item.hash);
+    let gaps = repairs.gaps.keys();
     let judge = Judge {
         store,
         may_have_evicted: &|item| {
@@ -60,6 +61,8 @@ pub(crate) fn judge_list(
                 && (had_from..=had_until).contains(&item.version)
                 && worker.router().owns(item.hash)
                 && !was_spared(item)
+                // A `touch` is journaled too, and leaves the item its old version.
+                && !gaps.contains(item.hash.fingerprint())
         },
         is_periodic: message.is_periodic,
         is_sender_current: !worker.router().is_syncing(from),

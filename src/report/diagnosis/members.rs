@@ -6,7 +6,7 @@
 
 use super::phrases::{agreeing, listed, span};
 use crate::{ClusterReport, MemberReport, MemberState, Problem};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A node is slow if it did not run for this share of the last ten seconds. A busy machine stays
 /// well below that, and a node that is frozen half of the time reaches it within five seconds.
@@ -48,6 +48,7 @@ impl ClusterReport {
         found.sort();
         let mut problems = down_members(&self.members);
         problems.extend(awaited_members(&self.members));
+        problems.extend(broken_links(&self.members));
         for alike in found.chunk_by(|(one, _), (other, _)| one.is_like(other)) {
             let (mildest, _) = &alike[0];
             let mut names: Vec<&str> = alike.iter().map(|&(_, name)| name).collect();
@@ -75,6 +76,25 @@ impl ClusterReport {
         let faults: Vec<Option<MemberFault>> = self.members.iter().map(fault).collect();
         if faults.iter().any(Option::is_some) { faults } else { late_members(&self.members) }
     }
+}
+
+/// The pairs of nodes whose packets go through a third. Neither end is to blame.
+fn broken_links(members: &[MemberReport]) -> Option<Problem> {
+    let mut pairs = BTreeSet::new();
+    for member in members {
+        let one = member.display_name();
+        let others = member.report.iter().flat_map(|report| &report.relayed_peers);
+        pairs.extend(others.map(|other| [one.min(other), one.max(other)]));
+    }
+    let links: Vec<String> = pairs.iter().map(|[one, other]| format!("{one} to {other}")).collect();
+    let links: Vec<&str> = links.iter().map(String::as_str).collect();
+    let names: Vec<&str> =
+        pairs.into_iter().flatten().collect::<BTreeSet<_>>().into_iter().collect();
+    let text = format!(
+        "There is no direct link from {}, so other nodes relay that traffic. Check the network between them.",
+        listed(&links)
+    );
+    (!names.is_empty()).then(|| Problem::warning(text).about(&names).of_kind("broken_link"))
 }
 
 /// The fault that a node reports about itself.

@@ -11,10 +11,11 @@ const SEARCH_RADIUS: usize = 32;
 
 /// A set of fingerprints in sorted runs, which clones share.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Fingerprints(Vec<Arc<Vec<u32>>>);
+pub struct Fingerprints(Vec<Arc<Vec<u32>>>);
 
 impl Fingerprints {
-    pub(crate) fn add(&mut self, fingerprints: &[u32]) {
+    /// Adds some, in any order.
+    pub fn add(&mut self, fingerprints: &[u32]) {
         if fingerprints.is_empty() {
             return;
         }
@@ -28,7 +29,9 @@ impl Fingerprints {
         self.0.push(Arc::new(run));
     }
 
-    pub(crate) fn contains(&self, fingerprint: u32) -> bool {
+    /// Whether the set has this one.
+    #[must_use]
+    pub fn contains(&self, fingerprint: u32) -> bool {
         self.0.iter().any(|run| narrow(run, fingerprint).binary_search(&fingerprint).is_ok())
     }
 }

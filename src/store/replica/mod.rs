@@ -2,7 +2,7 @@
 //! the nodes that these come from.
 
 pub(crate) mod digest;
-mod fingerprints;
+pub(crate) mod fingerprints;
 pub(crate) mod forgotten;
 pub(crate) mod merge;
 pub(crate) mod purge;

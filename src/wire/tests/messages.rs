@@ -1,8 +1,8 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, Clocks, CompareDigests, CompareItems, DecodeError,
-    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, Flush, FlushProposal,
+    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, DecodeError,
+    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, FencingMessage, Flush, FlushProposal,
     ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected, Invalidate,
     KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms, NamespacesNotice,
     OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
@@ -188,6 +188,14 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::FormerRing(b"ring"), r"\x06\x00\x00\x00\x1e\x04ring"),
         (Message::Departures(b"[]"), r"\x04\x00\x00\x00 \x02[]"),
+        (
+            Message::Fencing(FencingMessage::Present { asked_ms: 7, has_lease: true }),
+            r"\x04\x00\x00\x00!\x03\x07\x01",
+        ),
+        (
+            Message::AskGaps(AskGaps { call: 7, since_ms: 8, had_caught_up: true }),
+            r#"\x04\x00\x00\x00\"\x07\x08\x01"#,
+        ),
         (Message::RingsWanted, r"\x01\x00\x00\x00\x1f"),
     ]
 }

@@ -86,8 +86,8 @@ fn reads_hit_while_a_node_restarts() {
 
 #[test]
 #[ignore = "full suite"]
-fn a_short_stall_marks_no_node_down() {
-    let cluster = Cluster::builder().nodes(3).profile("lan").start();
+fn a_short_stall_marks_no_node_down_that_has_the_only_copies() {
+    let cluster = Cluster::builder().nodes(3).profile("lan").copies(1).start();
     cluster[2].signal("STOP");
     // The stall lasts this long; there is no event to wait for.
     thread::sleep(Duration::from_secs(2));

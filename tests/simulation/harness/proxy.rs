@@ -16,7 +16,7 @@ use ringcached_frontend::Session;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::MUX_VERSION;
-use ringcached_replication::ReplicationParts;
+use ringcached_replication::{ReplicationParts, Worker};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -70,6 +70,8 @@ struct Connection {
     /// None once the node has closed it.
     session: Option<Session>,
     /// Keeps a node that is stopping from doing so until it has replied.
+    /// A multiplexed session only polls the batches that were woken, so its timers have to fire.
+    worker: Rc<Worker>,
     busy: Option<Rc<()>>,
     is_waiting: bool,
     to_node: VecDeque<(u64, Vec<u8>)>,
@@ -351,10 +353,13 @@ impl PeerLinks {
 impl Connection {
     fn open(node: usize, world: &World) -> Self {
         let handshake = format!("multiplex {MUX_VERSION}\r\n").into_bytes();
+        let up = world.nodes[node].up.as_ref().unwrap();
+        let worker = world.worker(node);
         Self {
             node,
-            process: Arc::clone(&world.nodes[node].up.as_ref().unwrap().parts),
-            session: Some(world.session(node)),
+            process: Arc::clone(&up.parts),
+            session: Some(up.node.session_on(Rc::clone(&worker))),
+            worker,
             busy: None,
             is_waiting: false,
             to_node: [(world.now_ms() + 2, handshake)].into(),
@@ -390,6 +395,7 @@ impl Connection {
             return;
         }
         let Some(session) = &mut self.session else { return };
+        self.worker.rpc().timers().fire_due(world.now_at(self.node));
         let has_input = is_reached && take_due(&mut self.to_node, now_ms, &mut self.node_input);
         let may_have_output = self.is_waiting || session.owes_replies();
         if has_input && !self.is_waiting
@@ -405,13 +411,18 @@ impl Connection {
                 match progress.next {
                     Next::Write => {}
                     Next::Read | Next::Wait => break,
+                    Next::Close if self.process.authority.rejoins() > 0 => {
+                        self.is_reset = true;
+                        break;
+                    }
                     next => panic!("{next:?} before {}", self.node_input.escape_ascii()),
                 }
             }
             self.to_proxy.extend((!bytes.is_empty()).then_some((now_ms + delay_ms, bytes)));
         }
         self.busy = session.owes_replies().then(|| Rc::clone(&node.busy));
-        if self.busy.is_none() && node.leaving.is_some_and(|stage| stage != Leaving::HandingOver) {
+        let is_leaving = node.leaving.is_some_and(|stage| stage != Leaving::HandingOver);
+        if self.is_reset || self.busy.is_none() && is_leaving {
             self.session = None;
             self.is_reset = true;
         }

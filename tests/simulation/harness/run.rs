@@ -11,6 +11,7 @@ use crate::harness::requests::Request;
 use crate::harness::workload::{Mix, Workload};
 use crate::harness::world::World;
 use ringcached_cluster::ReadFrom;
+use ringcached_control::FailoverMode;
 use ringcached_store::StoreStats;
 use std::cmp::Ordering;
 
@@ -32,6 +33,8 @@ pub(crate) struct Plan {
     /// The definitions of namespaces, beside those that the conditions bring.
     pub(crate) namespaces: &'static str,
     pub(crate) deadline_ms: u64,
+    /// With gossip alone, a scenario shows what happens when no fence is possible.
+    pub(crate) failover: FailoverMode,
     pub(crate) clients: usize,
     pub(crate) mix: Mix,
     pub(crate) work_ms: u64,
@@ -53,6 +56,7 @@ impl Plan {
         strict_quorum: false,
         namespaces: "",
         deadline_ms: 5000,
+        failover: FailoverMode::Fencing,
         clients: 6,
         mix: Mix::Even,
         work_ms: 3000,

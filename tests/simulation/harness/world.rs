@@ -14,14 +14,16 @@ use crate::scenarios::transfer_plan::corrupt_plan;
 use ringcached_cluster::{
     BuiltRings, ClusterView, NodeInfo, NodeState, ReadFrom, RingPhase, Seeds,
 };
-use ringcached_control::{ControlEffect, Controller, ControllerConfig, DiscoveryScope, TickPace};
+use ringcached_control::{
+    ControlEffect, Controller, ControllerConfig, DiscoveryScope, FailoverMode, TickPace,
+};
 use ringcached_frontend::{Remover, Session};
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
 use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
 use ringcached_node::{ClusterOptions, RemotesConfig, Settings};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer};
+use ringcached_replication::{ReplicationParts, SharedView, SlotTransfer, Worker};
 use ringcached_ring::{Layout, NodeId, Ring};
 use ringcached_store::{Store, StoreConfig};
 use ringcached_telemetry::Clock;
@@ -67,6 +69,7 @@ pub(crate) struct World {
     pub(super) options: ClusterOptions,
     read_from: ReadFrom,
     min_nodes_for_writes: usize,
+    failover: FailoverMode,
     grace_ms: u64,
     deadline_ms: u64,
     zones: usize,
@@ -308,6 +311,7 @@ impl World {
             layout,
             read_from: plan.read_from,
             min_nodes_for_writes: plan.min_nodes_for_writes,
+            failover: plan.failover,
             grace_ms: plan.grace_ms,
             deadline_ms: plan.deadline_ms,
             zones: plan.zones,
@@ -533,6 +537,11 @@ impl World {
             bootstrap_wait_most_met: Duration::from_secs(10),
             rediscovery_period: self.gossip.search_alone_period,
             detection_time: self.gossip.detection_time(),
+            failover: if self.gossip == GossipConfig::wan() {
+                FailoverMode::Gossip
+            } else {
+                self.failover
+            },
             discovery: DiscoveryScope::default(),
             min_nodes_for_writes: self.min_nodes_for_writes,
         }
@@ -720,9 +729,14 @@ impl World {
     }
 
     pub(crate) fn session(&self, number: usize) -> Session {
+        self.nodes[number].up.as_ref().unwrap().node.session_on(self.worker(number))
+    }
+
+    /// A worker for a new client of a node.
+    pub(crate) fn worker(&self, number: usize) -> Rc<Worker> {
         // The controller counts as worker 0.
-        let worker = 1 + self.sequence as usize % self.workers;
-        self.nodes[number].up.as_ref().unwrap().node.session(worker)
+        let thread = 1 + self.sequence as usize % self.workers;
+        self.nodes[number].up.as_ref().unwrap().node.worker(thread)
     }
 
     /// Advances the clock by a millisecond and does everything that is due.
@@ -756,6 +770,12 @@ impl World {
             if is_running && is_due {
                 up.ticked_at_ms = now_ms;
                 up.controller.handle_tick(now).unwrap();
+            }
+            if is_running
+                && !up.is_standalone()
+                && up.controller.next_timeout().is_some_and(|due| due <= now)
+            {
+                up.controller.handle_timeout().unwrap();
             }
             if is_running
                 && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms))

@@ -5,6 +5,7 @@ use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::circuit_breaker::key_owned_by;
+use ringcached_control::FailoverMode;
 
 const STALLED: usize = 1;
 const DEADLINE_MS: u64 = THREE_IMPATIENT.deadline_ms;
@@ -32,7 +33,7 @@ fn ask_in_time(world: &mut World, node: usize, requests: &str) -> String {
 
 #[test]
 fn only_the_writes_that_need_a_stalled_node_fail() {
-    let mut world = world(&THREE_IMPATIENT);
+    let mut world = world(&Plan { failover: FailoverMode::Gossip, ..THREE_IMPATIENT });
     let its_own = key_owned_by(&world, STALLED, 2);
     let copied_to_it = key_owned_by(&world, 2, STALLED);
     let unrelated = key_owned_by(&world, 2, 0);

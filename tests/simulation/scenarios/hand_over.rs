@@ -7,6 +7,7 @@ use crate::harness::world::{World, id};
 use crate::scenarios::transfer_plan::coordinator;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, RingPhase};
 use ringcached_control::BRIEF_PAUSE;
+use ringcached_control::FailoverMode;
 use ringcached_ring::NodeId;
 
 /// A node returns to the old owners once the coordinator has noticed the timeout and its message
@@ -120,7 +121,9 @@ fn slots_compared(world: &World) -> Vec<u64> {
 #[test]
 fn a_late_hand_over_does_not_repeat_the_fill() {
     const KEYS: usize = 100;
-    let mut world = three_nodes(1);
+    // A node that was fenced would compare slots when it returns.
+    let mut world = World::new(1, &Plan { failover: FailoverMode::Gossip, ..Plan::DEFAULT });
+    wait_until_settled(&mut world, 1, "at the start");
     for key in 0..KEYS {
         let set = format!("set key-{key} 0 0 1\r\nx\r\n");
         assert_eq!(ask(&mut world, &mut Client::new(0), &set), "STORED\r\n");

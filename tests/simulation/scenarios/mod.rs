@@ -9,6 +9,7 @@ pub(crate) mod deadline;
 mod dismissal;
 mod failover;
 mod faults_in_partition;
+mod fencing;
 mod flash;
 mod former_slots;
 mod forwarded_writes;

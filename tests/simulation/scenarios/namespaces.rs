@@ -103,7 +103,8 @@ fn single_copies_survive_a_slow_primary_a_stall_a_drain_and_a_join() {
     advance(&mut world, 65_000);
     flood(&mut world, &mut filler);
     advance(&mut world, 15_000);
-    world.stall(2, 200);
+    // Long enough for hedged reads, and too short for a fence.
+    world.stall(2, 120);
     assert_eq!(hits(&mut world, "value"), KEYS, "no replica answers with a miss");
     world.stall(2, 8000);
     advance(&mut world, 10_000);

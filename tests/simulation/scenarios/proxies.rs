@@ -6,6 +6,7 @@ use crate::harness::proxy::Proxy;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::World;
 use ringcached_client::internal::{FlushOutcome, RequestAnswer};
+use ringcached_control::FailoverMode;
 use ringcached_protocol::item::Outcome;
 use std::ops::Range;
 use std::task::{Poll, Waker};
@@ -27,7 +28,11 @@ struct Site {
 impl Site {
     /// A cluster, and a proxy that is only told of its first node.
     fn new(nodes: usize) -> Self {
-        let mut world = World::new(1, &Plan { nodes, grace_ms: GRACE_MS, ..Plan::DEFAULT });
+        Self::of(&Plan { nodes, grace_ms: GRACE_MS, ..Plan::DEFAULT })
+    }
+
+    fn of(plan: &Plan) -> Self {
+        let mut world = World::new(1, plan);
         wait_until_settled(&mut world, 1, "at the start");
         let mut site = Self { proxy: Proxy::new(0, 1, &[0], 400, &world), world };
         site.pass(300);
@@ -197,7 +202,7 @@ fn a_flush_that_cannot_finish_neither_fails_other_writes_nor_removes_them() {
 
 #[test]
 fn adds_that_fail_during_a_freeze_leave_no_locks() {
-    let mut site = Site::new(5);
+    let mut site = Site::of(&Plan { nodes: 5, failover: FailoverMode::Gossip, ..Plan::DEFAULT });
     let add = |key| format!("add {key} 0 0 1\r\n1\r\n");
     site.world.stall(2, 1000);
     let answers = site.ask_all(add);
@@ -310,5 +315,42 @@ fn a_freeze_of_one_of_two_nodes_costs_no_key_that_was_written_meanwhile() {
         assert_eq!(site.set_all("new"), KEYS);
         site.pass(5000);
         assert_eq!((site.keys_with("new"), site.proxy.dispatch.counts().side_changes), (KEYS, 0));
+    }
+}
+
+/// The node wakes up before the deadline, so it still holds the first attempts.
+#[test]
+fn writes_that_wait_in_a_frozen_node_are_finished_elsewhere_and_take_effect_once() {
+    let mut site = Site::new(5);
+    site.world.has_delay_spikes = false;
+    assert_eq!(site.set_all("1"), KEYS);
+    site.pass(200);
+    site.world.stall(1, 330);
+    assert_eq!(site.ask_all(|key| format!("add {key} 0 0 1\r\nx\r\n")), ["NotStored"; KEYS]);
+    assert!(site.world.is_stalled(1));
+    assert_eq!(site.count("Deleted", |key| format!("delete {key}\r\n")), KEYS);
+    site.pass(2000);
+    assert_eq!(site.keys_with("NotFound"), KEYS, "a first attempt has taken a lock");
+
+    assert_eq!(site.set_all("1"), KEYS);
+    site.pass(200);
+    site.world.stall(2, 330);
+    assert_eq!(site.count("failed", |key| format!("incr {key} 1\r\n")), 0);
+    site.pass(2000);
+    assert_eq!(site.keys_with("2"), KEYS);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_flush_that_waits_in_a_frozen_node_is_finished_elsewhere_and_spares_later_writes() {
+    for frozen in 0..3 {
+        let mut site = Site::with_old_values(3);
+        site.world.has_delay_spikes = false;
+        site.world.stall(frozen, 380);
+        assert_eq!(site.flush_all(), FlushOutcome::Done, "node {frozen}");
+        assert_eq!(site.keys_with("old"), 0);
+        assert_eq!(site.set_all("new"), KEYS);
+        site.pass(2000);
+        assert_eq!(site.keys_with("new"), KEYS, "node {frozen}");
     }
 }

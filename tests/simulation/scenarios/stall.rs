@@ -8,6 +8,7 @@ use crate::scenarios::circuit_breaker::key_owned_by;
 use crate::{FIVE, FIVE_PRIMARY_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
 use ringcached_connections::{ConnectionHandler, Next, Output};
+use ringcached_control::FailoverMode;
 use ringcached_gossip::GossipConfig;
 use std::task::Waker;
 
@@ -145,8 +146,8 @@ fn writes_resume_soon_after_a_stalled_primary_is_declared_down() {
         if seed >= 24 && late_detections > 0 {
             break;
         }
-        let mut world =
-            World::with_latency(seed, &Plan { nodes: 8, ..THREE }, 0, GossipConfig::lan());
+        let plan = Plan { nodes: 8, failover: FailoverMode::Gossip, ..THREE };
+        let mut world = World::with_latency(seed, &plan, 0, GossipConfig::lan());
         wait_until_settled(&mut world, seed, "at the start");
         world.has_delay_spikes = false;
         advance(&mut world, 500 + seed * 37);

@@ -139,22 +139,22 @@ fn writes_after_a_crash(seed: u64, plan: &Plan) -> u64 {
 fn writes_recover_within_ten_seconds_and_the_node_returns_when_it_can() {
     for (seed, plan) in [(1, Plan::DEFAULT), (2, FIVE)] {
         // A node that cannot do its work must cost no more than one that has crashed.
-        let after_crash = writes_after_a_crash(seed, &plan);
+        let after_crash = 2 * writes_after_a_crash(seed, &plan);
         assert!(after_crash > 0);
         for why in ALL {
             let mut scene = Scene::new(seed, &plan);
             scene.work(500);
             scene.set_fault(Some(why));
-            scene.work_until(6000, |scene| !scene.is_live(0));
+            scene.work_until(6000, |scene| !scene.is_live(0) && scene.fitness(0).is_withdrawn());
             assert_eq!(scene.fitness(0), Fitness::Withdrawn(why));
             scene.work(3500);
             // From one half of a second to the next, the rate varies by a quarter.
-            let during = scene.work(1500);
+            let during = scene.work(3000);
             assert!(10 * during >= 8 * after_crash, "{why:?}: {during} writes, not {after_crash}");
             assert!((1..plan.nodes).all(|node| scene.fitness(node) == Fitness::Fit));
             scene.set_fault(None);
             scene.work_until(20_000, |scene| scene.is_live(0) && scene.world.is_settled());
-            assert_eq!(scene.fitness(0), Fitness::Fit);
+            assert_eq!(scene.fitness(0).impairment(), None);
             assert!(scene.work(500) > 0);
         }
     }
@@ -277,6 +277,20 @@ fn nodes_that_are_starved_alike_all_stay() {
     }
 }
 
+/// As under one CPU limit for all, where the node with the hottest keys suffers most.
+#[test]
+#[ignore = "full suite"]
+fn a_starved_node_stays_if_the_others_are_short_of_cpu_too() {
+    let mut scene = Scene { duty_ms: (10, 90), ..Scene::new(13, &Plan::DEFAULT) };
+    scene.set_fault(Some(Impairment::Starved));
+    for _ in 0..120 {
+        (1..3).for_each(|node| scene.world.stall(node, 40));
+        scene.work(50);
+    }
+    assert_eq!(scene.fitness(0), Fitness::Impaired(Impairment::Starved));
+    assert_eq!(scene.fitness(1), Fitness::Strained);
+}
+
 #[test]
 #[ignore = "full suite"]
 fn a_node_with_the_only_copy_stays() {
@@ -292,7 +306,7 @@ fn a_node_with_the_only_copy_stays() {
 fn a_starved_node_returns_when_the_others_are_gone() {
     let mut scene = Scene::new(7, &Plan::DEFAULT);
     scene.set_fault(Some(Impairment::Starved));
-    scene.work_until(6000, |scene| !scene.is_live(0));
+    scene.work_until(6000, |scene| !scene.is_live(0) && scene.fitness(0).is_withdrawn());
     scene.clients.clear();
     scene.world.kill(1);
     scene.world.kill(2);

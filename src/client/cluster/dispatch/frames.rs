@@ -69,6 +69,7 @@ impl Dispatch {
             let job = link.next_unsent()?;
             let at = match job {
                 LinkJob::Item(at) => at,
+                LinkJob::Recalled => continue,
                 LinkJob::Flush(serial) => {
                     if let Some(open) = self.flushes.get_mut(&serial).filter(|open| open.is_open())
                     {
@@ -180,6 +181,7 @@ impl Dispatch {
                 self.take_result((peer, kind), at, sent.cleanup, result, body, now)?;
             }
             LinkJob::Flush(serial) => self.take_flush_result(peer, serial, result, now),
+            LinkJob::Recalled => {}
         }
         Ok(false)
     }

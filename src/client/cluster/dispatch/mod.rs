@@ -721,9 +721,29 @@ impl Dispatch {
         }
         for SentRequest { job, room_bytes, .. } in lost {
             self.room_bytes += room_bytes;
-            match job {
-                LinkJob::Item(at) => self.lose(peer, at, now),
-                LinkJob::Flush(serial) => self.lose_flush(serial, now),
+            self.lose_job(peer, job, now);
+        }
+    }
+
+    fn lose_job(&mut self, peer: usize, job: LinkJob, now: Timestamp) {
+        match job {
+            LinkJob::Item(at) => self.lose(peer, at, now),
+            LinkJob::Flush(serial) => self.lose_flush(serial, now),
+            LinkJob::Recalled => {}
+        }
+    }
+
+    /// Sends elsewhere what waits for a node that the cluster has gone on without.
+    ///
+    /// Silence alone is not enough for an `add`, a `cas` or an `incr`. If its second attempt had no effect, the
+    /// first could still have one after the caller has been answered. But the others refuse the calls of a node
+    /// that they take for down, and that drops its proxies' requests before it rejoins.
+    fn recall_from_left_behind(&mut self, now: Timestamp) {
+        for peer in self.peers.left_behind() {
+            for kind in [LinkKind::Main, LinkKind::Bulk] {
+                for job in self.peers.get_mut(peer).link(kind).recall_all() {
+                    self.lose_job(peer, job, now);
+                }
             }
         }
     }
@@ -743,12 +763,21 @@ impl Dispatch {
         let mut has_changed = false;
         let mut has_unusable = false;
         let mut awaits_pong = false;
+        let mut has_stalling = false;
         for peer in self.peers.iter_mut() {
             let was_present = (peer.view().is_some(), peer.is_pending());
             peer.tick(now, elapsed_ms.min(2 * TICK_MS));
             has_changed |= was_present != (peer.view().is_some(), peer.is_pending());
             has_unusable |= peer.view().is_some() && !peer.is_usable;
             awaits_pong |= peer.link(LinkKind::Main).awaits_pong();
+            has_stalling |= peer.is_stalling();
+        }
+        if has_stalling {
+            self.recall_from_left_behind(now);
+            // A node only tells its view along with a reply, and no other request may be under way.
+            if let Some(other) = self.peers.any_responsive(now.unix_ms() as usize) {
+                self.peers.get_mut(other).link(LinkKind::Main).ping();
+            }
         }
         if has_changed || has_unusable && now >= self.side_chosen_at.after_ms(SIDE_REVIEW_MS) {
             self.choose_side(now);
@@ -859,6 +888,7 @@ impl Dispatch {
         self.is_stranded = is_stranded;
         self.peers.use_side(side, self.ledger.sides(), now);
         self.follow_clock(now);
+        self.recall_from_left_behind(now);
         self.advance_all(now);
     }
 

@@ -239,6 +239,10 @@ fn links(statistics: &Statistics, out: &mut Sink<'_, '_>) {
         "Times a circuit breaker opened because another node did not answer reads",
     );
     out.stat("reads_past_breakers", skipped_reads);
+    out.figure(statistics.relayed_nodes().len() as u64).gauge(
+        "ringcached_relayed_peers",
+        "Nodes that this one only reaches through a third, because the direct link is broken",
+    );
     let sent = statistics.peers.sent_bytes();
     for (name, to, bytes) in [
         ("bytes_sent_in_zone", "same_zone", sent.in_zone),
@@ -281,6 +285,10 @@ fn failovers(statistics: &Statistics, out: &mut Sink<'_, '_>) {
     out.figure(last_wait.as_secs_f64()).gauge(
         "ringcached_last_failover_duration_seconds",
         "Time from detecting a failed node to serving its keys, in the most recent failover",
+    );
+    out.figure(statistics.failovers.failover_time().as_secs_f64()).gauge(
+        "ringcached_failover_time_seconds",
+        "How long writes would wait for this node if it froze or lost power now",
     );
     out.figure(u64::from(statistics.authority.held_back().len())).gauge(
         "ringcached_slots_in_failover",

@@ -2,7 +2,7 @@
 
 use crate::server::cluster_config::ClusterConfig;
 use crate::settings::Settings;
-use ringcached_links::{Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
+use ringcached_links::{AddressBook, Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
 use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,6 +27,7 @@ pub(super) fn bind_lanes(
     mut hello: Hello,
     gossip: SocketAddr,
     settings: &Settings,
+    addresses: &AddressBook,
 ) -> io::Result<BoundLanes> {
     let identity = config.certificate(hello.node).map_err(io::Error::other)?;
     let frame_bytes = settings.item_bytes_max + FRAME_HEADROOM_BYTES;
@@ -36,6 +37,7 @@ pub(super) fn bind_lanes(
         let listen = |port| {
             let address = SocketAddr::new(gossip.ip(), port);
             let mut peers = LaneConfig::new(identity.clone(), hello.clone(), address);
+            peers.addresses = addresses.clone();
             peers.frame_bytes_max = peers.frame_bytes_max.max(frame_bytes);
             peers.outbox_bytes_max = peers.outbox_bytes_max.max(2 * peers.frame_bytes_max);
             if config.spans_regions() {

@@ -24,7 +24,7 @@ use ringcached_calls::Peers;
 use ringcached_cluster::{ClusterSettings, HeldSecrets, Incompatibility, NodeInfo, NodeState};
 use ringcached_control::SavedMembers;
 use ringcached_control::{
-    ControlEffect, Controller, ControllerConfig, NodeConfiguration, TickPace,
+    ControlEffect, Controller, ControllerConfig, FailoverMode, NodeConfiguration, TickPace,
 };
 use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
@@ -310,7 +310,13 @@ impl ControlLoop {
         let inbox = Arc::new(EventQueue::new(node));
         let hello = start.hello(&config);
         let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
-            bind_lanes(&config, hello, socket.local_addr()?, &node.settings)?;
+            bind_lanes(
+                &config,
+                hello,
+                socket.local_addr()?,
+                &node.settings,
+                &node.control.addresses,
+            )?;
         for (worker, lane) in start.workers.drain(..).zip(workers) {
             // A worker that has ended needs no lane.
             let _ = worker.send(lane);
@@ -392,7 +398,14 @@ impl ControlLoop {
         let inbox = Arc::clone(&self.inbox);
         spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
         loop {
+            let lease_at =
+                self.controller.next_timeout().map(|due| Instant::now() + due.since(now()));
             tokio::select! {
+                // It is much cheaper than a tick, and must not wait for the rest after one.
+                () = sleep_until(lease_at.unwrap_or(tick_at)), if lease_at.is_some() => {
+                    log_failure(self.controller.handle_timeout());
+                    self.send_messages();
+                }
                 () = inbox.wait() => {
                     self.handle_events();
                     if self.controller.is_urgent() && Instant::now() >= self.rest_until {
@@ -703,6 +716,7 @@ fn controller_config(
         bootstrap_wait_most_met: seed_search.wait_most_met,
         rediscovery_period: config.gossip.search_alone_period,
         detection_time: config.gossip.detection_time(),
+        failover: if config.spans_regions() { FailoverMode::Gossip } else { FailoverMode::Fencing },
         discovery: settings.discovery,
         min_nodes_for_writes: settings.min_nodes_for_writes,
     }

@@ -1,0 +1,238 @@
+//! The lease that this node holds from its watchers.
+//!
+//! The node chooses its watchers itself and numbers each choice with a **version**, so nobody has to agree on them.
+//! The hard part is a change. Suppose that A moves from V and W to X and Y. If it simply stopped asking V, the
+//! lease there would expire, and V and W could fence A while X keeps renewing. So A does not extend its lease until the
+//! previous version is **closed**, in one of two ways:
+//!
+//! - One of its watchers grants a renewal for the next version. It has made no promise then, and never will.
+//! - All live nodes have heard of the next version, and so ignore a fence of the previous one. That is the way out
+//!   if both watchers are gone, and it is how a node that is cut off carries on once gossip has decided.
+//!
+//! A node that must not be fenced, because the cluster cannot spare it, has a version without watchers. Its lease
+//! never expires.
+
+use super::term::LeaseTerm;
+use super::{FencingFacts, FencingOutput, WatcherPair};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{FencingMessage, LeaseRenewal, NodeGeneration, RenewalAnswer};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A lease is renewed this often in each term. If one watcher fails to answer, the other is asked in time.
+const RENEWALS: u32 = 4;
+
+const NEVER: Timestamp = Timestamp::from_unix_ms(u64::MAX);
+
+/// Renews the lease, and moves it to other watchers.
+#[derive(Debug)]
+pub(crate) struct HeldWatcherLease {
+    peer_lease_max: Duration,
+    term: LeaseTerm,
+    wanted: Option<WatcherPair>,
+    version: u64,
+    /// The watcher that has answered last comes first. The other is only asked if that one is late.
+    watchers: Option<WatcherPair>,
+    previous: Option<OpenVersion>,
+    /// The end of the latest grant for this version. It only counts once the previous one is closed.
+    granted_until: Timestamp,
+    until: Timestamp,
+    renew_at: Timestamp,
+    is_renewal_pending: bool,
+    /// Whether a watcher has refused this version, so that the lease depends on the other alone.
+    is_refused: bool,
+    /// When this node noticed that its lease had expired.
+    expired_since: Option<Timestamp>,
+    /// Whether it did not run at the time.
+    has_stalled: bool,
+    /// Grants for renewals up to this time don't count.
+    distrusted_until: Timestamp,
+}
+
+/// A previous version that its watchers may still fence.
+#[derive(Debug)]
+struct OpenVersion {
+    watchers: WatcherPair,
+    /// The nodes that have heard of the next one.
+    informed: BTreeSet<NodeId>,
+    since: Timestamp,
+}
+
+impl HeldWatcherLease {
+    pub(super) fn new(peer_lease_max: Duration) -> Self {
+        Self {
+            peer_lease_max,
+            term: LeaseTerm::new(peer_lease_max),
+            wanted: None,
+            version: 0,
+            watchers: None,
+            previous: None,
+            granted_until: Timestamp::default(),
+            until: NEVER,
+            renew_at: Timestamp::default(),
+            is_renewal_pending: false,
+            is_refused: false,
+            expired_since: None,
+            has_stalled: false,
+            distrusted_until: Timestamp::default(),
+        }
+    }
+
+    /// The node may only answer requests that have arrived before this time.
+    pub(crate) fn until(&self) -> Timestamp {
+        self.until
+    }
+
+    pub(crate) fn term(&self) -> Duration {
+        self.term.length()
+    }
+
+    pub(crate) fn has_watchers(&self) -> bool {
+        self.watchers.is_some()
+    }
+
+    /// Whether the lease has expired while this node did not run. If so, the others may have gone on without it
+    /// although no link was cut.
+    pub(crate) fn has_expired_in_stall(&self, now: Timestamp) -> bool {
+        now >= self.until && (self.has_stalled || now >= self.renew_at + self.term() / 2)
+    }
+
+    /// Sets the watchers to move to, as soon as the last move has ended.
+    pub(crate) fn set_wanted(&mut self, watchers: Option<WatcherPair>) {
+        self.wanted = watchers;
+    }
+
+    /// Call it once this node has stopped executing and has a new generation, which no earlier fence concerns.
+    pub(crate) fn start_over(&mut self) {
+        let fresh = Self::new(self.peer_lease_max);
+        *self = Self { version: self.version + 1, term: self.term.clone(), ..fresh };
+    }
+
+    /// Lets the lease expire, because this node's clock may have stood still.
+    pub(crate) fn distrust_clock(&mut self, now: Timestamp) {
+        if self.until != NEVER {
+            self.until = self.until.min(now);
+            self.granted_until = self.granted_until.min(now);
+            self.distrusted_until = now;
+            self.has_stalled = true;
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Timestamp> {
+        (self.until != NEVER).then_some(self.renew_at)
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        self.has_stalled = self.has_expired_in_stall(now);
+        self.expired_since = (now >= self.until).then(|| self.expired_since.unwrap_or(now));
+        if self.until != NEVER && now > self.renew_at {
+            self.term.record_delay(self.renew_at, now);
+        }
+        self.term.review(now);
+        if self.previous.as_ref().is_some_and(|open| self.is_known_to_all(open, facts, now)) {
+            self.close_previous();
+        }
+        // If neither watcher answers, this node has to find out from the others whether it is fenced.
+        let is_deserted = self.expired_since.is_some_and(|since| now >= since + self.term());
+        let wanted = if is_deserted { None } else { self.wanted };
+        if self.previous.is_none() && (self.is_refused || !are_same(wanted, self.watchers)) {
+            self.move_to(wanted, now);
+        }
+        if self.until != NEVER && now >= self.renew_at {
+            self.renew(facts, now, out);
+        }
+    }
+
+    /// A node that stays unreachable need not answer, because its peer lease has expired by then.
+    fn is_known_to_all(
+        &self,
+        open: &OpenVersion,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+    ) -> bool {
+        now > open.since + self.peer_lease_max
+            || facts.live_peers().iter().all(|node| open.informed.contains(node))
+    }
+
+    fn close_previous(&mut self) {
+        self.previous = None;
+        self.expired_since = None;
+        self.until = if self.has_watchers() { self.until.max(self.granted_until) } else { NEVER };
+    }
+
+    fn move_to(&mut self, watchers: Option<WatcherPair>, now: Timestamp) {
+        let open = |watchers| OpenVersion { watchers, informed: BTreeSet::new(), since: now };
+        self.previous = std::mem::replace(&mut self.watchers, watchers).map(open);
+        self.version += 1;
+        // The new watchers wait for a term from when they first hear of this version.
+        self.until = self.until.min(now + self.term());
+        self.granted_until = Timestamp::default();
+        self.renew_at = now;
+        self.is_renewal_pending = false;
+        self.is_refused = false;
+    }
+
+    fn renew(&mut self, facts: &impl FencingFacts, now: Timestamp, out: &mut FencingOutput) {
+        let is_repeated = std::mem::replace(&mut self.is_renewal_pending, true);
+        let watchers = self.watchers.iter().flatten().take(if is_repeated { 2 } else { 1 });
+        let mut receivers: BTreeSet<NodeId> = watchers.map(|watcher| watcher.node).collect();
+        if let Some(open) = &self.previous {
+            let is_live =
+                |one: &NodeGeneration| facts.live_generation(one.node) == Some(one.generation);
+            let asked = if now == open.since && open.watchers.iter().any(is_live) {
+                open.watchers.map(|watcher| watcher.node).into()
+            } else {
+                facts.live_peers()
+            };
+            receivers.extend(asked.into_iter().filter(|node| !open.informed.contains(node)));
+        }
+        // The first renewals may have been lost, and this one has to cover what is left of the lease.
+        let term = self.term().max(self.until.since(now));
+        let renewal = LeaseRenewal {
+            generation: facts.me().generation,
+            version: self.version,
+            is_previous_open: self.previous.is_some(),
+            watchers: self.watchers.map(|watchers| watchers.map(Into::into)),
+            asked_ms: now.unix_ms(),
+            term_ms: term.as_millis() as u32,
+        };
+        out.messages.extend(receivers.into_iter().map(|to| (to, FencingMessage::Renew(renewal))));
+        self.renew_at = now + self.term() / RENEWALS;
+    }
+
+    pub(super) fn handle_answer(&mut self, from: NodeId, answer: RenewalAnswer, now: Timestamp) {
+        let asked = Timestamp::from_unix_ms(answer.asked_ms);
+        if answer.version != self.version || asked <= self.distrusted_until {
+            return;
+        }
+        let sender = NodeGeneration { node: from, generation: answer.generation };
+        if let Some(watchers) = self.watchers.as_mut().filter(|all| all.contains(&sender)) {
+            let until = asked.after_ms(answer.term_ms.into());
+            if !answer.is_granted {
+                self.is_refused |= self.previous.is_none();
+            } else if until > self.granted_until {
+                watchers.sort_by_key(|&watcher| watcher != sender);
+                self.granted_until = until;
+                self.is_renewal_pending = false;
+                self.term.record_delay(asked, now);
+            }
+        }
+        match &mut self.previous {
+            Some(open) if answer.is_granted && open.watchers.contains(&sender) => {
+                self.close_previous();
+            }
+            Some(open) => _ = open.informed.insert(from),
+            None => self.until = self.until.max(self.granted_until),
+        }
+    }
+}
+
+fn are_same(one: Option<WatcherPair>, other: Option<WatcherPair>) -> bool {
+    one == other || one.map(|[first, second]| [second, first]) == other
+}

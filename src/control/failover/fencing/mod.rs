@@ -1,0 +1,141 @@
+//! Lets the cluster go on without a silent node after a fifth of a second, instead of waiting for gossip.
+//!
+//! Suppose that A freezes. Its replica B could take over at once, and journal what A misses. But A may wake up
+//! at any moment and answer a read from its own memory, so B has to know that A won't. Gossip and the
+//! [peer leases](super::leases) take seconds to establish that, and cannot be much faster, because every node
+//! exchanges them with every other one.
+//!
+//! So each node also holds a short lease from two **watchers**, and answers nothing without it. A lease from
+//! *either* watcher is enough, and a **fence** takes *both*:
+//!
+//! 1. A's lease from its watcher V is about to expire. V holds a roll call, to see whether only A is silent.
+//! 2. The lease expires. V promises never to renew it, and tells the other watcher, W.
+//! 3. Any lease from W has expired too. W makes the same promise, and sends the fence to all nodes.
+//!
+//! A fence proves the same as the exit of a process: this generation of A answers nothing any more. So the nodes
+//! treat it alike. They report A to gossip as down and end its peer leases, and A rejoins when it wakes up.
+//!
+//! With a single watcher, its failure would stop A. And if any two nodes could fence A, a lease would need nearly
+//! all of them. [`holder`] explains how A replaces its watchers, and [`watcher`] when a fence is worth having.
+//! Nothing here does I/O or reads a clock.
+
+mod holder;
+#[cfg(test)]
+mod model;
+mod term;
+mod watcher;
+
+use holder::HeldWatcherLease;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{FencingMessage, NodeGeneration};
+use std::time::Duration;
+use watcher::LeaseWatcher;
+
+/// The two nodes that may fence a third. A watcher that restarts is another one, so it has nothing to remember.
+pub(crate) type WatcherPair = [NodeGeneration; 2];
+
+/// What fencing has to know about the cluster.
+pub(crate) trait FencingFacts {
+    fn me(&self) -> NodeGeneration;
+
+    /// The generation of another node, unless it is down.
+    fn live_generation(&self, node: NodeId) -> Option<u64>;
+
+    fn live_peers(&self) -> Vec<NodeId>;
+
+    /// Whether the nodes that are present can do all the work of this one.
+    fn can_spare(&self, node: NodeId, is_present: &dyn Fn(NodeId) -> bool) -> bool;
+}
+
+/// What fencing has decided.
+#[derive(Debug, Default)]
+pub(crate) struct FencingOutput {
+    pub(crate) messages: Vec<(NodeId, FencingMessage)>,
+    /// The nodes that answer nothing any more.
+    pub(crate) fenced: Vec<NodeGeneration>,
+}
+
+/// One node's part in fencing: as the holder of its own lease, and as a watcher of others.
+#[derive(Debug)]
+pub(crate) struct Fencing {
+    lease: HeldWatcherLease,
+    watcher: LeaseWatcher,
+}
+
+impl Fencing {
+    /// `peer_lease_max` is the longest that a [peer lease](super::leases) lasts.
+    pub(crate) fn new(peer_lease_max: Duration) -> Self {
+        Self {
+            lease: HeldWatcherLease::new(peer_lease_max),
+            watcher: LeaseWatcher::new(peer_lease_max),
+        }
+    }
+
+    pub(crate) fn lease(&self) -> &HeldWatcherLease {
+        &self.lease
+    }
+
+    pub(crate) fn lease_mut(&mut self) -> &mut HeldWatcherLease {
+        &mut self.lease
+    }
+
+    /// When [`Self::advance`] is next needed.
+    pub(crate) fn next_timeout(&self) -> Option<Timestamp> {
+        self.lease.next_timeout().into_iter().chain(self.watcher.next_timeout()).min()
+    }
+
+    /// Does what is due by now.
+    pub(crate) fn advance(
+        &mut self,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        self.lease.advance(facts, now, out);
+        self.watcher.advance(facts, now < self.lease.until(), now, out);
+    }
+
+    /// `now` must not be from before the message arrived.
+    pub(crate) fn handle_message(
+        &mut self,
+        from: NodeId,
+        message: FencingMessage,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        let Some(generation) = facts.live_generation(from) else { return };
+        match message {
+            FencingMessage::Renew(renewal) if renewal.generation == generation => {
+                // A watcher that is slow itself gives others as much time as it needs.
+                self.watcher.handle_renewal(from, renewal, self.lease.term(), facts, now, out);
+            }
+            FencingMessage::Renew(_) => {}
+            FencingMessage::Renewed(answer) => self.lease.handle_answer(from, answer, now),
+            FencingMessage::RollCall { asked_ms } => {
+                let has_lease = now < self.lease.until();
+                out.messages.push((from, FencingMessage::Present { asked_ms, has_lease }));
+            }
+            FencingMessage::Present { asked_ms, has_lease } => {
+                self.watcher.handle_presence(from, Timestamp::from_unix_ms(asked_ms), has_lease);
+            }
+            FencingMessage::Promise { lease, watcher_generation } => {
+                if watcher_generation == facts.me().generation {
+                    self.watcher.handle_promise(lease, facts, now, out);
+                }
+            }
+            FencingMessage::Fence(lease) => {
+                if self.watcher.accepts_fence(lease) {
+                    out.fenced.push(lease.holder.into());
+                }
+            }
+        }
+        self.advance(facts, now, out);
+    }
+
+    /// Drops what is known of a node that is no longer a member.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.watcher.forget(node);
+    }
+}

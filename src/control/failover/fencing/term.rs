@@ -1,0 +1,85 @@
+//! How long a watcher lease lasts.
+//!
+//! On a machine that is short of CPU, or a network that drops packets, renewals are late again and again. A short
+//! lease would then keep expiring, and each needless fence would add a catch-up to the load. So the term follows
+//! the delays of the last seconds. The longest one is left out: a single freeze is what the lease is there to hide,
+//! and says nothing about the next.
+
+use ringcached_protocol::item::Timestamp;
+use std::time::Duration;
+
+/// With the takeover, a failover then fits into a quarter of a second. Most live migrations of a virtual machine
+/// pause it for less than this.
+const TERM_MIN: Duration = Duration::from_millis(200);
+
+/// A term is this many times as long as a delay. It survives one of three quarters of its length.
+const TERM_PER_DELAY: u32 = 3;
+
+/// How long a delay is remembered.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// Chooses the term by the recent delays of renewals.
+#[derive(Clone, Debug)]
+pub(super) struct LeaseTerm {
+    length: Duration,
+    length_max: Duration,
+    /// The start and the end of each delay that calls for more than the shortest term, in order.
+    delays: Vec<(Timestamp, Timestamp)>,
+}
+
+impl LeaseTerm {
+    pub(super) fn new(length_max: Duration) -> Self {
+        Self { length: TERM_MIN, length_max: length_max.max(TERM_MIN), delays: Vec::new() }
+    }
+
+    pub(super) fn length(&self) -> Duration {
+        self.length
+    }
+
+    /// Records that a renewal was sent late, or that its answer took long. One stall may cause both.
+    pub(super) fn record_delay(&mut self, from: Timestamp, until: Timestamp) {
+        if until.since(from) * TERM_PER_DELAY <= TERM_MIN {
+            return;
+        }
+        match self.delays.last_mut() {
+            Some(last) if from < last.1 && until.since(last.1) * TERM_PER_DELAY <= TERM_MIN => {
+                *last = (last.0.min(from), until);
+            }
+            _ => self.delays.push((from, until)),
+        }
+    }
+
+    pub(super) fn review(&mut self, now: Timestamp) {
+        self.delays.retain(|&(_, until)| now < until + WINDOW);
+        let mut lengths: Vec<_> = self.delays.iter().map(|&(from, to)| to.since(from)).collect();
+        lengths.sort_unstable();
+        let second_longest = lengths.into_iter().nth_back(1).unwrap_or_default();
+        self.length = (second_longest * TERM_PER_DELAY).clamp(TERM_MIN, self.length_max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The term at this time, after these delays.
+    fn term_ms(delays: &[(u64, u64)], now_ms: u64) -> u128 {
+        let mut term = LeaseTerm::new(Duration::from_secs(4));
+        for &(from, until) in delays {
+            term.record_delay(Timestamp::from_unix_ms(from), Timestamp::from_unix_ms(until));
+        }
+        term.review(Timestamp::from_unix_ms(now_ms));
+        term.length().as_millis()
+    }
+
+    #[test]
+    fn only_repeated_delays_lengthen_the_term_and_only_for_a_while() {
+        assert_eq!(term_ms(&[(0, 50), (100, 150), (200, 250)], 300), 200);
+        assert_eq!(term_ms(&[(0, 3000)], 3000), 200);
+        assert_eq!(term_ms(&[(50, 1000), (0, 1002)], 1002), 200, "both are the same stall");
+        assert_eq!(term_ms(&[(0, 1000), (2000, 2100)], 2100), 300);
+        assert_eq!(term_ms(&[(0, 300), (50, 400), (100, 500)], 500), 1050, "a distant watcher");
+        assert_eq!(term_ms(&[(0, 2000), (3000, 5000)], 5000), 4000);
+        assert_eq!(term_ms(&[(0, 2000), (3000, 5000)], 12_000), 200);
+    }
+}

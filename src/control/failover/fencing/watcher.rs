@@ -1,0 +1,218 @@
+//! The leases that this node grants as a watcher.
+//!
+//! A fence is always safe, but not always wise. If two owners of a key were fenced, the key would miss, although
+//! both may be back in a moment. So a watcher holds a roll call first, and only goes on if the nodes that have
+//! answered can do without the silent one. A node without a lease of its own doesn't count. So if A and B wake up
+//! from the same pause, neither can be the reason for fencing the other, and a cluster that is slow everywhere
+//! fences nobody.
+
+use super::{FencingFacts, FencingOutput};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::NodeId;
+use ringcached_wire::{FencingMessage, LeaseId, LeaseRenewal, NodeGeneration, RenewalAnswer};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A watcher waits this fraction of a term longer than the holder, whose clock may be slow. That is 1.6 %, and NTP
+/// changes the rate of a clock by at most 0.05 %.
+const DRIFT_PARTS: u32 = 64;
+
+/// Both clocks are rounded down to milliseconds.
+const ROUNDING: Duration = Duration::from_millis(2);
+
+/// A roll call lasts for this fraction of a term, and its result is good for as long again.
+const ROLL_CALL_PARTS: u32 = 4;
+
+/// Grants leases, and fences their holders.
+#[derive(Debug)]
+pub(super) struct LeaseWatcher {
+    term_max: Duration,
+    /// Every node that has named a version, whether this one watches it or not.
+    holders: BTreeMap<NodeId, WatchedNode>,
+    /// The last roll call that each node has answered, and whether it had a lease then.
+    presence: BTreeMap<NodeId, (Timestamp, bool)>,
+}
+
+#[derive(Debug, Default)]
+struct WatchedNode {
+    generation: u64,
+    /// The latest one that this node has heard of.
+    version: u64,
+    /// By then, all leases from this node have expired.
+    granted_until: Timestamp,
+    /// The version that this node is never going to renew.
+    promised: Option<u64>,
+    has_partner_promised: bool,
+    /// None unless this node expects a renewal.
+    countdown: Option<Countdown>,
+}
+
+#[derive(Debug)]
+struct Countdown {
+    /// The other watcher.
+    partner: NodeGeneration,
+    roll_call: Duration,
+    called_at: Option<Timestamp>,
+    due: Timestamp,
+}
+
+impl LeaseWatcher {
+    pub(super) fn new(term_max: Duration) -> Self {
+        Self { term_max, holders: BTreeMap::new(), presence: BTreeMap::new() }
+    }
+
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.holders.remove(&node);
+        self.presence.remove(&node);
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Timestamp> {
+        self.holders.values().filter_map(|holder| Some(holder.countdown.as_ref()?.due)).min()
+    }
+
+    /// Whether this node has not told the holder that it would ignore such a fence.
+    pub(super) fn accepts_fence(&self, lease: LeaseId) -> bool {
+        let NodeGeneration { node, generation } = lease.holder.into();
+        let known = self.holders.get(&node);
+        known.is_none_or(|known| (known.generation, known.version) <= (generation, lease.version))
+    }
+
+    /// The record of a holder, unless a later version is known.
+    fn record_of(&mut self, holder: NodeGeneration, version: u64) -> Option<&mut WatchedNode> {
+        let known = self.holders.entry(holder.node).or_default();
+        if known.generation < holder.generation {
+            *known = WatchedNode { generation: holder.generation, ..WatchedNode::default() };
+        }
+        if (known.generation, known.version) > (holder.generation, version) {
+            return None;
+        }
+        if known.version < version {
+            known.version = version;
+            known.has_partner_promised = false;
+            known.countdown = None;
+        }
+        Some(known)
+    }
+
+    /// The holder is not fenced for at least `term_min`, whatever it has asked for.
+    pub(super) fn handle_renewal(
+        &mut self,
+        from: NodeId,
+        renewal: LeaseRenewal,
+        term_min: Duration,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        let LeaseRenewal { generation, version, asked_ms, term_ms, .. } = renewal;
+        let me = facts.me();
+        let Some(holder) = self.record_of(NodeGeneration { node: from, generation }, version)
+        else {
+            return;
+        };
+        let oldest_open = version.saturating_sub(renewal.is_previous_open.into());
+        let is_granted = holder.promised.is_none_or(|promised| promised < oldest_open);
+        let watchers = renewal.watchers.map(|watchers| watchers.map(NodeGeneration::from));
+        if let Some(watchers) = watchers.filter(|watchers| watchers.contains(&me)) {
+            let term = Duration::from_millis(term_ms.into()).max(term_min);
+            let roll_call = term / ROLL_CALL_PARTS;
+            let until = now + term + term / DRIFT_PARTS + ROUNDING;
+            holder.granted_until = holder.granted_until.max(until);
+            holder.countdown = is_granted.then(|| Countdown {
+                partner: if watchers[0] == me { watchers[1] } else { watchers[0] },
+                roll_call,
+                called_at: None,
+                due: holder.granted_until - roll_call,
+            });
+        }
+        let generation = me.generation;
+        let answer = RenewalAnswer { generation, version, asked_ms, term_ms, is_granted };
+        out.messages.push((from, FencingMessage::Renewed(answer)));
+    }
+
+    pub(super) fn handle_presence(&mut self, from: NodeId, asked: Timestamp, has_lease: bool) {
+        let known = self.presence.entry(from).or_default();
+        *known = (asked, has_lease).max(*known);
+    }
+
+    /// The other watcher has held the roll call, so this one only has to wait for its own lease.
+    pub(super) fn handle_promise(
+        &mut self,
+        lease: LeaseId,
+        facts: &impl FencingFacts,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        let node = NodeGeneration::from(lease.holder);
+        if facts.live_generation(node.node) != Some(node.generation) {
+            return;
+        }
+        let Some(holder) = self.record_of(node, lease.version) else { return };
+        holder.has_partner_promised = true;
+        if now >= holder.granted_until && facts.can_spare(node.node, &|_| true) {
+            holder.promise(node.node, facts, out);
+        }
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        facts: &impl FencingFacts,
+        has_lease: bool,
+        now: Timestamp,
+        out: &mut FencingOutput,
+    ) {
+        let mut needs_roll_call = false;
+        for (&node, holder) in &mut self.holders {
+            let Some(countdown) = holder.countdown.as_mut().filter(|one| now >= one.due) else {
+                continue;
+            };
+            let called_at = countdown.called_at;
+            let answer = |node| {
+                let &(asked, has_lease) = self.presence.get(&node)?;
+                (asked >= called_at?).then_some(has_lease)
+            };
+            let is_present =
+                |node| if node == facts.me().node { has_lease } else { answer(node) == Some(true) };
+            // If this node has stalled meanwhile, the holder's answer may be waiting to be read.
+            let is_fresh = called_at.is_some() && now < countdown.due + countdown.roll_call;
+            if answer(node).is_some()
+                || facts.live_generation(node) != Some(holder.generation)
+                || now > holder.granted_until + self.term_max
+            {
+                holder.countdown = None;
+            } else if is_fresh
+                && now >= holder.granted_until
+                && is_present(countdown.partner.node)
+                && facts.can_spare(node, &is_present)
+            {
+                holder.promise(node, facts, out);
+            } else {
+                countdown.called_at = Some(now);
+                countdown.due = now + countdown.roll_call;
+                needs_roll_call = true;
+            }
+        }
+        if needs_roll_call {
+            let call = FencingMessage::RollCall { asked_ms: now.unix_ms() };
+            out.messages.extend(facts.live_peers().into_iter().map(|peer| (peer, call)));
+        }
+    }
+}
+
+impl WatchedNode {
+    /// Stops renewing the lease, which has expired. If the other watcher has done so too, that is a fence.
+    fn promise(&mut self, node: NodeId, facts: &impl FencingFacts, out: &mut FencingOutput) {
+        self.promised = Some(self.version);
+        let holder = NodeGeneration { node, generation: self.generation };
+        let lease = LeaseId { holder: holder.into(), version: self.version };
+        let countdown = self.countdown.take();
+        if self.has_partner_promised {
+            let others = facts.live_peers().into_iter().filter(|&peer| peer != node);
+            out.messages.extend(others.map(|peer| (peer, FencingMessage::Fence(lease))));
+            out.fenced.push(holder);
+        } else if let Some(Countdown { partner, .. }) = countdown {
+            let promise = FencingMessage::Promise { lease, watcher_generation: partner.generation };
+            out.messages.push((partner.node, promise));
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Connects [fencing](super::fencing) to the cluster: chooses this node's watchers, judges which nodes can be
+//! spared, and tells the workers until when they may answer.
+
+use super::fencing::{Fencing, FencingFacts, FencingOutput, WatcherPair};
+use super::held_back::FailoverCounters;
+use super::leases::peer_lease_max;
+use crate::config::{ControllerConfig, FailoverMode};
+use crate::effects::EffectQueue;
+use crate::knowledge::Knowledge;
+use crate::timing::BRIEF_PAUSE;
+use crate::transmit::ControlNotice;
+use ringcached_cluster::{NodeInfo, Quorum};
+use ringcached_protocol::item::Timestamp;
+use ringcached_replication::{Authority, Router};
+use ringcached_ring::NodeId;
+use ringcached_telemetry::Clock;
+use ringcached_wire::{FencingMessage, NodeGeneration};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// If the wall clock jumps ahead by this much, the machine may have been paused with its monotonic clock.
+const CLOCK_JUMP_MS: i64 = 100;
+
+/// This node's watcher lease, and those that it grants. Belongs to the control thread.
+pub(crate) struct WatcherLeases {
+    authority: Arc<Authority>,
+    router: Rc<Router>,
+    clock: Arc<Clock>,
+    failovers: Arc<FailoverCounters>,
+    mode: FailoverMode,
+    detection_time: Duration,
+    min_nodes_for_writes: usize,
+    fencing: Fencing,
+    /// Whether the cluster could do without this node, by the last view. It takes a pass over all slots.
+    is_dispensable: Option<bool>,
+    wall_lead_ms: Option<i64>,
+    urgent_until: Timestamp,
+}
+
+struct KnownFacts<'a> {
+    known: &'a Knowledge,
+    router: &'a Router,
+    min_nodes_for_writes: usize,
+}
+
+impl WatcherLeases {
+    pub(crate) fn new(
+        authority: &Arc<Authority>,
+        router: &Rc<Router>,
+        clock: &Arc<Clock>,
+        failovers: &Arc<FailoverCounters>,
+        config: &ControllerConfig,
+    ) -> Self {
+        Self {
+            authority: Arc::clone(authority),
+            router: Rc::clone(router),
+            clock: Arc::clone(clock),
+            failovers: Arc::clone(failovers),
+            mode: config.failover,
+            detection_time: config.detection_time,
+            min_nodes_for_writes: config.min_nodes_for_writes,
+            fencing: Fencing::new(peer_lease_max(config.detection_time)),
+            is_dispensable: None,
+            wall_lead_ms: None,
+            urgent_until: Timestamp::default(),
+        }
+    }
+
+    pub(crate) fn next_timeout(&self) -> Option<Timestamp> {
+        self.fencing.next_timeout()
+    }
+
+    /// Whether writes are waiting for the failover after a fence.
+    pub(crate) fn is_urgent(&self, now: Timestamp) -> bool {
+        now < self.urgent_until
+    }
+
+    /// Whether this node may have been fenced while it did not run.
+    pub(crate) fn may_be_fenced_in_stall(&self, now: Timestamp) -> bool {
+        self.fencing.lease().has_expired_in_stall(now)
+    }
+
+    /// Call it when a view has been published.
+    pub(crate) fn handle_new_view(&mut self) {
+        self.is_dispensable = None;
+    }
+
+    /// Call it when this node has a new generation, and has stopped executing.
+    pub(crate) fn start_over(&mut self) {
+        self.fencing.lease_mut().start_over();
+        self.authority.set_watcher_lease(self.fencing.lease().until());
+    }
+
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.fencing.forget(node);
+    }
+
+    /// Chooses the watchers that this node should have. Call it at every tick.
+    pub(crate) fn review(&mut self, known: &Knowledge, now: Timestamp) {
+        let Self { router, min_nodes_for_writes, .. } = self;
+        let facts = KnownFacts { known, router, min_nodes_for_writes: *min_nodes_for_writes };
+        let wants_watchers = self.mode == FailoverMode::Fencing
+            && known.lifecycle().executes()
+            && *self.is_dispensable.get_or_insert_with(|| facts.can_spare(known.me(), &|_| true));
+        // A peer lease shows that the link works.
+        let is_fit = |info: &&NodeInfo| {
+            router.executes(info.node) && self.authority.leases().holds_from(info.node, now)
+        };
+        let candidates = known.membership().live_infos().filter(is_fit);
+        let wanted = wants_watchers.then(|| choose_watchers(known.info(), candidates.collect()));
+        self.fencing.lease_mut().set_wanted(wanted.flatten());
+    }
+
+    /// Handles a message, if there is one, and does what is due. Returns the nodes that have been fenced.
+    pub(crate) fn advance(
+        &mut self,
+        message: Option<(NodeId, FencingMessage)>,
+        known: &Knowledge,
+        out: &mut EffectQueue,
+    ) -> Vec<NodeGeneration> {
+        let now = self.clock.now();
+        self.check_wall_clock(now);
+        let Self { fencing, router, min_nodes_for_writes, .. } = self;
+        let facts = &KnownFacts { known, router, min_nodes_for_writes: *min_nodes_for_writes };
+        let mut output = FencingOutput::default();
+        match message {
+            Some((from, message)) => fencing.handle_message(from, message, facts, now, &mut output),
+            None => fencing.advance(facts, now, &mut output),
+        }
+        // In this order: new watchers count on the lease having been shortened.
+        let lease = fencing.lease();
+        self.authority.set_watcher_lease(lease.until());
+        for (to, message) in output.messages {
+            out.tell(vec![to], ControlNotice::Fencing(message));
+        }
+        let term = if lease.has_watchers() { lease.term() } else { self.detection_time };
+        self.failovers.set_failover_time(term.min(self.detection_time));
+        if !output.fenced.is_empty() {
+            self.urgent_until = now + BRIEF_PAUSE / 2;
+        }
+        output.fenced
+    }
+
+    /// A hypervisor that pauses a machine with all its clocks usually corrects the wall clock afterwards.
+    fn check_wall_clock(&mut self, now: Timestamp) {
+        let lead_ms = self.clock.wall_ms().wrapping_sub(now.unix_ms()) as i64;
+        let before_ms = self.wall_lead_ms.replace(lead_ms);
+        if before_ms.is_some_and(|before_ms| lead_ms.saturating_sub(before_ms) >= CLOCK_JUMP_MS) {
+            self.fencing.lease_mut().distrust_clock(now);
+        }
+    }
+}
+
+impl FencingFacts for KnownFacts<'_> {
+    fn me(&self) -> NodeGeneration {
+        NodeGeneration { node: self.known.me(), generation: self.known.info().generation }
+    }
+
+    fn live_generation(&self, node: NodeId) -> Option<u64> {
+        let member = self.known.members().find(node)?;
+        (member.is_live() && member.is_compatible()).then_some(member.generation)
+    }
+
+    fn live_peers(&self) -> Vec<NodeId> {
+        self.known.membership().live_members().map(|(node, _)| node).collect()
+    }
+
+    /// Without a majority, it may be the nodes that are present which are cut off.
+    fn can_spare(&self, node: NodeId, is_present: &dyn Fn(NodeId) -> bool) -> bool {
+        self.router.view(|view| {
+            let stays = |other| other != node && view.executes(other) && is_present(other);
+            let owners = || view.roster().on_read_ring().map(|index| view.node(index));
+            Quorum::among(owners(), stays).is_more_than_half()
+                && owners().filter(|&owner| stays(owner)).count() >= self.min_nodes_for_writes
+                && view.each_slot_has_another(node, stays)
+        })
+    }
+}
+
+/// Takes the nodes that follow `me` in the order of the IDs, so that each watches about two others. But zones come
+/// first. If three nodes are in three zones, the loss of one leaves a survivor one watcher, and a lost node both.
+fn choose_watchers(me: &NodeInfo, mut others: Vec<&NodeInfo>) -> Option<WatcherPair> {
+    others.sort_by_key(|info| info.node.0.wrapping_sub(me.node.0));
+    let first = *others.iter().min_by_key(|info| info.zone == me.zone)?;
+    let rest = others.into_iter().filter(|info| info.node != first.node);
+    let second = rest.min_by_key(|info| (info.zone == first.zone, info.zone == me.zone))?;
+    Some(
+        [first, second].map(|info| NodeGeneration { node: info.node, generation: info.generation }),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringcached_replication::testing::info;
+
+    /// The watchers of the second node, if each is in the zone with this letter.
+    fn watchers_in(zones: &str) -> Option<[u64; 2]> {
+        let in_zone = |(node, zone): (u64, char)| NodeInfo {
+            zone: zone.to_string().into(),
+            ..info(NodeId(node))
+        };
+        let mut nodes: Vec<NodeInfo> = (0..).zip(zones.chars()).map(in_zone).collect();
+        let me = nodes.remove(1);
+        choose_watchers(&me, nodes.iter().collect()).map(|pair| pair.map(|one| one.node.0))
+    }
+
+    #[test]
+    fn watchers_are_the_next_nodes_unless_that_puts_two_into_one_zone() {
+        assert_eq!(watchers_in("aa"), None);
+        assert_eq!(watchers_in("aaa"), Some([2, 0]));
+        assert_eq!(watchers_in("aaaaa"), Some([2, 3]));
+        assert_eq!(watchers_in("caabbc"), Some([3, 5]));
+        assert_eq!(watchers_in("aabb"), Some([2, 0]));
+    }
+}

@@ -1,0 +1,66 @@
+//! The consequences of a fence, for the other nodes and for the one that is fenced.
+
+use super::Reconciler;
+use crate::effects::EffectQueue;
+use crate::failover::watchers::WatcherLeases;
+use crate::knowledge::lifecycle::LifecycleInput;
+use ringcached_cluster::Cause;
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::{NodeId, RingError};
+use ringcached_wire::{FencingMessage, NodeGeneration};
+
+impl Reconciler {
+    pub(crate) fn watcher_leases(&self) -> &WatcherLeases {
+        &self.watcher_leases
+    }
+
+    pub(crate) fn review_watchers(&mut self, now: Timestamp) {
+        self.watcher_leases.review(&self.known, now);
+    }
+
+    /// Lets fencing take a step, with a message or without, and goes on without the nodes that it has fenced.
+    pub(crate) fn advance_fencing(
+        &mut self,
+        message: Option<(NodeId, FencingMessage)>,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        for holder in self.watcher_leases.advance(message, &self.known, out) {
+            // It may have rejoined already, with new leases.
+            let member = self.known.members().find(holder.node);
+            if member.is_some_and(|member| member.generation == holder.generation) {
+                self.declare_ended(holder, Cause::Fenced, out)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Declares a node down that is known to execute nothing any more, so that nobody waits for its leases.
+    pub(super) fn declare_ended(
+        &mut self,
+        peer: NodeGeneration,
+        cause: Cause,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        self.declare_down(peer, cause, self.clock.now(), out)?;
+        // Gossip may have reported the node as down before, without knowing why.
+        self.takeover.end_leases_of(peer.node);
+        Ok(())
+    }
+
+    /// Call it before this node rejoins, or takes another for down.
+    ///
+    /// Suppose that A stalls for half a second and is fenced, and that the nodes which wrote without it die. If A
+    /// then simply carried on alone, it would serve old values. It need not do anything about a stall that ends
+    /// with a renewal, so most cost no more than their length.
+    pub(super) fn quarantine_if_fenced_in_stall(
+        &mut self,
+        out: &mut EffectQueue,
+    ) -> Result<(), RingError> {
+        if !self.watcher_leases.may_be_fenced_in_stall(self.clock.now()) {
+            return Ok(());
+        }
+        self.authority.refuse_old_requests(self.clock.now());
+        self.recovery.enter_quarantine();
+        self.transition(LifecycleInput::StepDown, out)
+    }
+}

@@ -1,0 +1,140 @@
+//! What this node may lack, apart from what it has evicted.
+//!
+//! Suppose that A was away for five seconds, and B wrote a thousand keys meanwhile. B could find those by listing
+//! all its items for A, but that costs as much as they hold. Digests don't help, because full owners evict different
+//! items and so differ in every slot. But A has just applied B's journal, and knows which keys it has dropped. So
+//! it keeps a log of them, and B only lists those.
+//!
+//! Whatever cannot be named by key, such as a new slot or a lost journal, ends the log. A sync that reaches back
+//! beyond that point compares everything. No promise depends on the log, because a sync only adds copies.
+
+use crate::epochs::RETENTION;
+use ringcached_protocol::item::Timestamp;
+use ringcached_store::Fingerprints;
+use ringcached_sync::Locked;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+/// The keys of the log take 4 MiB at most, so that they fit into one message.
+const KEYS_MAX: usize = 1 << 20;
+
+/// The log of the keys that this node has dropped or turned away. Times are by the clock of versions, which all
+/// nodes share.
+#[derive(Debug, Default)]
+pub struct KeyGaps(Mutex<GapLog>);
+
+#[derive(Debug, Default)]
+struct GapLog {
+    /// The log has every gap that has opened after this time.
+    complete_after: Timestamp,
+    /// When this process has taken over the items of an earlier one, whose log is lost.
+    restarted_at: Timestamp,
+    /// The fingerprints by the second in which they were added.
+    by_second: BTreeMap<u32, Vec<u32>>,
+    count: usize,
+    all: Fingerprints,
+}
+
+impl KeyGaps {
+    /// Records that this node may lack the keys with these fingerprints.
+    pub fn add_keys(&self, fingerprints: &[u32], now: Timestamp) {
+        if fingerprints.is_empty() {
+            return;
+        }
+        let log = &mut *self.0.locked();
+        if log.count + fingerprints.len() > KEYS_MAX {
+            return log.end(now);
+        }
+        log.by_second.entry(now.unix_s()).or_default().extend_from_slice(fingerprints);
+        log.count += fingerprints.len();
+        log.all.add(fingerprints);
+    }
+
+    /// Records that this node may lack any key.
+    pub(crate) fn add_unknown(&self, now: Timestamp) {
+        self.0.locked().end(now);
+    }
+
+    pub(crate) fn mark_restart(&self, now: Timestamp) {
+        self.0.locked().restarted_at = now;
+    }
+
+    /// Frees the log once no sync is likely to ask for it.
+    pub(crate) fn trim(&self, now: Timestamp) {
+        let log = &mut *self.0.locked();
+        if let Some((&second, _)) = log.by_second.last_key_value() {
+            let ended = Timestamp::from_unix_ms((u64::from(second) + 1) * 1000);
+            if now >= ended + RETENTION {
+                log.end(ended);
+            }
+        }
+    }
+
+    /// Whether all gaps since this time are known by key.
+    pub fn are_known_since(&self, time: Timestamp) -> bool {
+        self.0.locked().complete_after < time
+    }
+
+    /// The fingerprints of the keys that this node may have come to lack since a time, if it knows them all. If
+    /// that is before a restart, the asker has to vouch that the earlier process `had_caught_up`.
+    pub fn keys_since(&self, time: Timestamp, had_caught_up: bool) -> Option<Vec<u32>> {
+        let log = self.0.locked();
+        let is_known = log.complete_after < time && (had_caught_up || log.restarted_at < time);
+        is_known.then(|| {
+            log.by_second.range(time.unix_s()..).flat_map(|(_, keys)| keys).copied().collect()
+        })
+    }
+
+    /// All keys in the log.
+    pub fn keys(&self) -> Fingerprints {
+        self.0.locked().all.clone()
+    }
+}
+
+impl GapLog {
+    fn end(&mut self, now: Timestamp) {
+        let complete_after = self.complete_after.max(now);
+        *self = Self { complete_after, restarted_at: self.restarted_at, ..Self::default() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: u64) -> Timestamp {
+        Timestamp::from_unix_ms(second * 1000)
+    }
+
+    #[test]
+    fn the_log_only_answers_for_the_time_that_it_covers() {
+        let gaps = KeyGaps::default();
+        gaps.add_unknown(at(10));
+        gaps.add_keys(&[1, 2], at(20));
+        gaps.add_keys(&[3], at(30));
+        assert_eq!(gaps.keys_since(at(10), true), None);
+        assert_eq!(gaps.keys_since(at(11), true), Some(vec![1, 2, 3]));
+        assert_eq!(gaps.keys_since(at(21), true), Some(vec![3]));
+        gaps.trim(at(31) + RETENTION);
+        assert_eq!(gaps.keys_since(at(30), true), None);
+        assert_eq!(gaps.keys_since(at(32), true), Some(vec![]));
+    }
+
+    #[test]
+    fn a_log_that_overflows_ends() {
+        let gaps = KeyGaps::default();
+        gaps.add_keys(&vec![1; KEYS_MAX], at(20));
+        assert!(gaps.are_known_since(at(10)));
+        gaps.add_keys(&[2], at(30));
+        assert!(!gaps.are_known_since(at(30)) && gaps.are_known_since(at(31)));
+    }
+
+    #[test]
+    fn the_time_before_a_restart_counts_only_if_the_node_had_caught_up() {
+        let gaps = KeyGaps::default();
+        gaps.mark_restart(at(20));
+        assert_eq!(gaps.keys_since(at(10), false), None);
+        assert_eq!(gaps.keys_since(at(10), true), Some(vec![]));
+        assert_eq!(gaps.keys_since(at(21), false), Some(vec![]));
+    }
+}

@@ -1,0 +1,92 @@
+//! The messages by which a silent node is fenced. None of them is a call, so each may be lost.
+
+use crate::hello::NodeGeneration;
+use bincode::{Decode, Encode};
+use ringcached_ring::NodeId;
+
+/// A message about a watcher lease. Times are by the clock of the node that has asked, and are only echoed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum FencingMessage {
+    /// Tells who the sender's watchers are, and asks for a lease if the receiver is one of them.
+    Renew(LeaseRenewal),
+    /// The answer to a [`FencingMessage::Renew`]. The sender ignores all fences of earlier versions from now on.
+    Renewed(RenewalAnswer),
+    /// Asks whether the receiver is running, because the lease of some node is about to expire.
+    RollCall {
+        /// When it was sent.
+        asked_ms: u64,
+    },
+    /// The answer to a [`FencingMessage::RollCall`].
+    Present {
+        /// When that was sent.
+        asked_ms: u64,
+        /// Whether the sender may answer requests, and so could stand in for a silent node.
+        has_lease: bool,
+    },
+    /// The sender is never going to renew this lease again. It goes to the other watcher.
+    Promise {
+        /// The lease.
+        lease: LeaseId,
+        /// The generation in which the receiver is a watcher. A later one may not know what it has granted.
+        watcher_generation: u64,
+    },
+    /// This lease has expired, and neither watcher is going to renew it.
+    Fence(LeaseId),
+}
+
+/// One node's lease from one pair of watchers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LeaseId {
+    /// The node.
+    pub holder: WireGeneration,
+    /// It rises whenever the holder chooses its watchers anew.
+    pub version: u64,
+}
+
+/// See [`FencingMessage::Renew`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct LeaseRenewal {
+    /// That of the sender.
+    pub generation: u64,
+    /// See [`LeaseId::version`].
+    pub version: u64,
+    /// Whether the previous version may still be fenced, as far as the sender knows.
+    pub is_previous_open: bool,
+    /// None if the sender cannot be fenced.
+    pub watchers: Option<[WireGeneration; 2]>,
+    /// When it was sent.
+    pub asked_ms: u64,
+    /// How long the lease lasts from then on.
+    pub term_ms: u32,
+}
+
+/// See [`FencingMessage::Renewed`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct RenewalAnswer {
+    /// That of the sender.
+    pub generation: u64,
+    /// As in the renewal.
+    pub version: u64,
+    /// As in the renewal.
+    pub asked_ms: u64,
+    /// As in the renewal.
+    pub term_ms: u32,
+    /// False if the sender has promised to fence this version, or the previous one while that is open.
+    pub is_granted: bool,
+}
+
+/// A [`NodeGeneration`] in a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct WireGeneration(u64, u64);
+
+impl From<NodeGeneration> for WireGeneration {
+    fn from(NodeGeneration { node, generation }: NodeGeneration) -> Self {
+        Self(node.0, generation)
+    }
+}
+
+impl From<WireGeneration> for NodeGeneration {
+    fn from(WireGeneration(node, generation): WireGeneration) -> Self {
+        Self { node: NodeId(node), generation }
+    }
+}

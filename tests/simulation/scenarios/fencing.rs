@@ -1,0 +1,189 @@
+//! What a silent node costs when its watchers can fence it, and what its return costs.
+
+use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
+use crate::harness::filler::Filler;
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
+use crate::harness::world::{World, id};
+use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::{FIVE, THREE};
+use ringcached_cluster::Member;
+use std::time::Duration;
+
+/// The lease, and the takeover after it.
+const FAILOVER_MS_MAX: u64 = 260;
+
+/// Longer than a node remembers a delay, or a request for a sync can be under way.
+const CALM_MS: u64 = 11_000;
+
+fn calm_world(seed: u64, plan: &Plan) -> World {
+    let mut world = World::new(seed, plan);
+    world.has_delay_spikes = false;
+    wait_until_settled(&mut world, seed, "at the start");
+    advance(&mut world, 4000 + seed * 13);
+    world
+}
+
+/// Returns the answer, and how long it took.
+fn timed(world: &mut World, node: usize, request: &str) -> (String, u64) {
+    let from_ms = world.now_ms();
+    (ask(world, &mut Client::new(node), request), world.now_ms() - from_ms)
+}
+
+fn is_live(world: &World, node: usize) -> bool {
+    let members = world.nodes[0].up.as_ref().unwrap().controller.members();
+    members.find(id(node)).is_some_and(Member::is_live)
+}
+
+fn generations(world: &World) -> Vec<u64> {
+    let all = world.nodes.iter().flat_map(|node| &node.up);
+    all.map(|up| up.controller.info().generation).collect()
+}
+
+fn failover_times(world: &World) -> Vec<Duration> {
+    let all = world.nodes.iter().flat_map(|node| &node.up);
+    all.map(|up| up.node.control.failovers.failover_time()).collect()
+}
+
+fn slots_compared(world: &World) -> u64 {
+    let all = world.nodes.iter().flat_map(|node| &node.up);
+    all.map(|up| up.parts.repairs.sync_counters.counts().slots_compared).sum()
+}
+
+#[test]
+fn a_write_waits_a_quarter_of_a_second_for_a_frozen_primary_or_replica() {
+    for (seed, owners) in [(1, [1, 2]), (2, [2, 1])] {
+        let mut world = calm_world(seed, &THREE);
+        let key = key_owned_by(&world, owners[0], owners[1]);
+        ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\n1\r\n"));
+        world.stall(1, 1000);
+        let (answer, took_ms) = timed(&mut world, 0, &format!("incr {key} 1\r\n"));
+        assert_eq!(answer, "2\r\n");
+        assert!(took_ms <= FAILOVER_MS_MAX, "{owners:?}: {took_ms} ms");
+        wait_until(&mut world, "the thaw", |world| !world.is_stalled(1));
+        assert_eq!(timed(&mut world, 1, &format!("mg {key} v\r\n")).0, "VA 1\r\n2\r\n");
+    }
+}
+
+/// It keeps running, so only its own clock can stop it in time.
+#[test]
+fn a_node_that_is_cut_off_has_stopped_answering_before_the_others_go_on() {
+    for seed in 0..3 {
+        let mut world = calm_world(seed, &THREE);
+        let key = key_owned_by(&world, 1, 2);
+        ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
+        world.partition(|node| node == 1);
+        let (answer, took_ms) = timed(&mut world, 0, &format!("set {key} 0 0 3\r\nnew\r\n"));
+        assert_eq!(answer, "STORED\r\n");
+        assert!(took_ms <= FAILOVER_MS_MAX, "{took_ms} ms");
+        assert_eq!(Client::new(1).begin(&mut world, &format!("get {key}\r\n")), None);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_flush_waits_a_quarter_of_a_second_for_a_frozen_node() {
+    let mut world = calm_world(3, &FIVE);
+    world.stall(3, 1000);
+    let (answer, took_ms) = timed(&mut world, 0, "flush_all\r\n");
+    assert!(answer == "OK\r\n" && took_ms <= FAILOVER_MS_MAX, "{answer} after {took_ms} ms");
+}
+
+#[test]
+#[ignore = "full suite"]
+fn the_nodes_of_a_lost_zone_are_fenced_together() {
+    for seed in 0..4 {
+        let mut world = calm_world(seed, &Plan { nodes: 6, zones: 3, ..THREE });
+        world.partition(|node| node % 3 == 1);
+        advance(&mut world, FAILOVER_MS_MAX);
+        let live: Vec<usize> = (1..6).filter(|&node| is_live(&world, node)).collect();
+        assert_eq!(live, [2, 3, 5], "seed {seed}");
+    }
+}
+
+/// As in a rolling restart.
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_is_down_is_replaced_as_a_watcher() {
+    for frozen in 1..4 {
+        let mut world = calm_world(4, &FIVE);
+        let before = generations(&world);
+        world.kill(4);
+        advance(&mut world, 1000);
+        assert_eq!(generations(&world), before[..4], "nobody else is fenced");
+        world.stall(frozen, 1000);
+        advance(&mut world, FAILOVER_MS_MAX);
+        assert!(!is_live(&world, frozen), "node {frozen}");
+    }
+}
+
+#[test]
+fn two_owners_of_a_key_that_pause_together_are_waited_for() {
+    let mut world = calm_world(5, &Plan { nodes: 5, ..THREE });
+    let key = key_owned_by(&world, 1, 2);
+    ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
+    let before = generations(&world);
+    world.stall(1, 700);
+    world.stall(2, 700);
+    advance(&mut world, 400);
+    assert_eq!(timed(&mut world, 0, &format!("mg {key} v\r\n")).0, "VA 1\r\nx\r\n");
+    advance(&mut world, 500);
+    assert_eq!(generations(&world), before);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_cluster_that_is_slow_everywhere_lengthens_its_leases_until_it_recovers() {
+    let mut world = calm_world(6, &FIVE);
+    let shortest = failover_times(&world);
+    // Each pause outlasts the shortest lease, and no two nodes begin theirs together.
+    let pause_all = |world: &mut World, rounds: usize| {
+        for node in (0..5).cycle().take(5 * rounds) {
+            world.stall(node, 300);
+            advance(world, 190);
+        }
+    };
+    pause_all(&mut world, 4);
+    let before = generations(&world);
+    pause_all(&mut world, 15);
+    assert_eq!(generations(&world), before, "nobody is fenced");
+    assert!(failover_times(&world).iter().all(|time| time.as_millis() >= 600));
+    advance(&mut world, CALM_MS);
+    assert_eq!(failover_times(&world), shortest);
+}
+
+/// Full owners differ in every slot, so a comparison would list all their items.
+#[test]
+#[ignore = "full suite"]
+fn a_full_node_that_was_away_gets_what_it_has_missed_without_a_comparison() {
+    for restarts in [false, true] {
+        let mut world = calm_world(7, &Plan { conditions: Conditions::Full, ..THREE });
+        let mut filler = Filler::new();
+        for _ in 0..150 {
+            ask(&mut world, &mut Client::new(0), &filler.write_and_read(8));
+        }
+        let [written, touched] = [0, 2].map(|other| key_owned_by(&world, 1, other));
+        ask(&mut world, &mut Client::new(0), &format!("set {touched} 0 0 1\r\nt\r\n"));
+        advance(&mut world, 100);
+        let before = slots_compared(&world);
+        if restarts {
+            world.stop(1);
+            wait_until(&mut world, "the stop", |world| world.nodes[1].up.is_none());
+        } else {
+            world.stall(1, 1000);
+        }
+        let writes = format!("set {written} 0 0 1\r\nw\r\ntouch {touched} 1000\r\n");
+        assert_eq!(timed(&mut world, 0, &writes).0, "STORED\r\nTOUCHED\r\n");
+        if restarts {
+            world.start_warm(1);
+        }
+        advance(&mut world, 1000);
+        wait_until_settled(&mut world, 7, "after the return");
+        assert!(slots_compared(&world) <= before, "restarts: {restarts}");
+        world.kill(0);
+        world.kill(2);
+        advance(&mut world, 8000);
+        let reads = format!("mg {written} v\r\nmg {touched} v\r\n");
+        assert_eq!(timed(&mut world, 1, &reads).0, "VA 1\r\nw\r\nVA 1\r\nt\r\n", "{restarts}");
+    }
+}
