@@ -101,8 +101,7 @@ impl ControlMessage {
             }
             Message::PhaseApplied(PhaseApplied { ballot, coordinator, revision }) => {
                 let coordinator = NodeId(coordinator);
-                let version = RingVersion { ballot, coordinator, revision };
-                Some(Self::PhaseApplied(version))
+                Some(Self::PhaseApplied(RingVersion { ballot, coordinator, revision }))
             }
             Message::LeaseRequest(request) => {
                 let is_live = router.is_live(link.node());

@@ -38,7 +38,7 @@ const COMPARES_MAX: usize = 16;
 pub(crate) struct DigestComparison {
     to: NodeId,
     /// Its answer may make the digests needless.
-    gaps: Option<AskedGaps>,
+    gaps: Option<Box<AskedGaps>>,
     /// Slots to ask for, taken from the end.
     remaining: Vec<u32>,
     in_flight: Vec<(Vec<u32>, Answers)>,
@@ -79,7 +79,8 @@ impl DigestComparison {
     ) -> Self {
         let call = ControlCall::AskGaps { since_ms: since.unix_ms(), had_caught_up };
         let call = out.call(vec![to], call, now);
-        let gaps = Some(AskedGaps { call, since, undelivered: mem::take(&mut marks.undelivered) });
+        let undelivered = mem::take(&mut marks.undelivered);
+        let gaps = Some(Box::new(AskedGaps { call, since, undelivered }));
         Self { gaps, ..Self::begin(to, marks, SyncReason::Stale) }
     }
 
@@ -91,7 +92,7 @@ impl DigestComparison {
         now: Timestamp,
         out: &mut EffectQueue,
     ) -> ComparisonState {
-        if let Some(AskedGaps { call, since, undelivered }) = &mut self.gaps {
+        if let Some(AskedGaps { call, since, undelivered }) = self.gaps.as_deref_mut() {
             match call.take() {
                 None => return ComparisonState::UnderWay,
                 Some(CallOutcome::Answered(bytes)) => {

@@ -188,7 +188,7 @@ impl<'a> ReplyFormat<'a> {
             Self::Silent | Self::Line { noreply: true } => {}
             Self::Value(format) if format.is_one_of_many => {}
             Self::Mux(format) if failure == Failure::MaybeRetried => {
-                format.write(MuxResult::Late, out)
+                format.write(MuxResult::Late, out);
             }
             Self::Mux(format) => format.write(MuxResult::Failed(failure), out),
             Self::Binary { header, .. } if failure == Failure::TooLarge => {

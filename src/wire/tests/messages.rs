@@ -188,14 +188,6 @@ fn golden() -> Vec<(Message<'static>, &'static str)> {
         ),
         (Message::FormerRing(b"ring"), r"\x06\x00\x00\x00\x1e\x04ring"),
         (Message::Departures(b"[]"), r"\x04\x00\x00\x00 \x02[]"),
-        (
-            Message::Fencing(FencingMessage::Present { asked_ms: 7, has_lease: true }),
-            r"\x04\x00\x00\x00!\x03\x07\x01",
-        ),
-        (
-            Message::AskGaps(AskGaps { call: 7, since_ms: 8, had_caught_up: true }),
-            r#"\x04\x00\x00\x00\"\x07\x08\x01"#,
-        ),
         (Message::RingsWanted, r"\x01\x00\x00\x00\x1f"),
     ]
 }
@@ -263,6 +255,14 @@ fn golden_mirrors() -> Vec<(Message<'static>, &'static str)> {
 /// The messages by which nodes sync slots and report to each other.
 fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
     vec![
+        (
+            Message::Fencing(FencingMessage::Present { asked_ms: 7, has_lease: true }),
+            r"\x04\x00\x00\x00!\x03\x07\x01",
+        ),
+        (
+            Message::AskGaps(AskGaps { call: 7, since_ms: 8, had_caught_up: true }),
+            r#"\x04\x00\x00\x00\"\x07\x08\x01"#,
+        ),
         (
             Message::CompareDigests(CompareDigests { call: 7, slots: b"slot" }),
             r"\x07\x00\x00\x00\n\x07\x04slot",

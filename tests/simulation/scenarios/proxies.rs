@@ -157,7 +157,9 @@ fn a_late_removal_spares_a_newer_value_that_is_hidden() {
     }
     site.lose(0..0);
     site.pass(2000);
-    stores.iter().for_each(|store| store.retirement().set_hidden(Vec::new()));
+    for store in &stores {
+        store.retirement().set_hidden(Vec::new());
+    }
     site.wait_until_idle();
     assert_eq!(site.keys_with("new"), KEYS);
 }

@@ -250,7 +250,7 @@ impl ModelCluster {
         let mut out = FencingOutput::default();
         match input {
             Some((from, message)) => {
-                fencing.handle_message(id(from), message, facts, now, &mut out)
+                fencing.handle_message(id(from), message, facts, now, &mut out);
             }
             None => fencing.advance(facts, now, &mut out),
         }

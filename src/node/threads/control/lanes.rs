@@ -1,8 +1,8 @@
 //! Binds the QUIC endpoints of a node.
 
 use crate::server::cluster_config::ClusterConfig;
-use crate::settings::Settings;
-use ringcached_links::{AddressBook, Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
+use crate::wiring::NodeParts;
+use ringcached_links::{Lane, LaneConfig, LaneLinks, WIDE_WINDOW_BYTES};
 use ringcached_wire::{BULK_LANE, FRAME_HEADROOM_BYTES, Hello, LANES_MAX};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,9 +26,9 @@ pub(super) fn bind_lanes(
     config: &ClusterConfig,
     mut hello: Hello,
     gossip: SocketAddr,
-    settings: &Settings,
-    addresses: &AddressBook,
+    node: &NodeParts,
 ) -> io::Result<BoundLanes> {
+    let settings = &node.settings;
     let identity = config.certificate(hello.node).map_err(io::Error::other)?;
     let frame_bytes = settings.item_bytes_max + FRAME_HEADROOM_BYTES;
     let after_gossip = |offset| gossip.port().checked_add(offset);
@@ -37,7 +37,7 @@ pub(super) fn bind_lanes(
         let listen = |port| {
             let address = SocketAddr::new(gossip.ip(), port);
             let mut peers = LaneConfig::new(identity.clone(), hello.clone(), address);
-            peers.addresses = addresses.clone();
+            peers.addresses = node.control.addresses.clone();
             peers.frame_bytes_max = peers.frame_bytes_max.max(frame_bytes);
             peers.outbox_bytes_max = peers.outbox_bytes_max.max(2 * peers.frame_bytes_max);
             if config.spans_regions() {

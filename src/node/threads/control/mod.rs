@@ -310,13 +310,7 @@ impl ControlLoop {
         let inbox = Arc::new(EventQueue::new(node));
         let hello = start.hello(&config);
         let BoundLanes { control_links, control_lane, watch_listener, bulk, lanes, workers } =
-            bind_lanes(
-                &config,
-                hello,
-                socket.local_addr()?,
-                &node.settings,
-                &node.control.addresses,
-            )?;
+            bind_lanes(&config, hello, socket.local_addr()?, node)?;
         for (worker, lane) in start.workers.drain(..).zip(workers) {
             // A worker that has ended needs no lane.
             let _ = worker.send(lane);
