@@ -158,6 +158,13 @@ impl Dispatcher {
         match primary {
             _ if !self.requests.has_open(key) => None,
             Primary::Me => Some(self.ask(key, self.me(), Role::Primary)),
+            // If this node turns out to be fenced, the writes that have waited for it are too old to be sent.
+            Primary::Other(_)
+                if !self.requests.only_reads(key)
+                    && self.worker.router().may_be_fenced(self.worker.now()) =>
+            {
+                None
+            }
             Primary::Other(node) => Some(self.ask(key, node, Role::Primary)),
             Primary::NoneYet | Primary::OwnersDown => None,
         }

@@ -224,8 +224,8 @@ impl Authority {
         now.unix_ms() >= self.watcher_lease_ms.load(Ordering::Acquire)
     }
 
-    /// Refuses the writes that have waited through a stall in which this node was fenced. None of them can have
-    /// been executed since, because the node has no lease, and the others refuse its calls until it rejoins.
+    /// Refuses the writes that have waited through a stall in which this node was fenced. Without its lease, it
+    /// has neither executed nor forwarded any of them since.
     pub fn refuse_old_requests(&self, now: Timestamp) {
         self.stalls.mark_replaced(now);
     }
