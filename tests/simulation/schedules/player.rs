@@ -70,9 +70,10 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     let Player { mut world, ledger, mut one_shots, mut applications, was_gentle, errors, .. } =
         player;
     let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
-    if !recovers(&mut world, schedule.events.iter().any(is_cut), ended_ms + RECOVERY_MS) {
+    let was_split = schedule.events.iter().any(is_cut);
+    if let Err(why) = recover(&mut world, was_split, ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
-        return [(Check::Recovery, format!("not whole after {RECOVERY_MS} ms"))].into();
+        return [(Check::Recovery, format!("{why} after {RECOVERY_MS} ms"))].into();
     }
     if !have_proxies_recovered {
         return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
@@ -103,24 +104,33 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
 
 /// Whether all nodes serve, see each other, take writes and owe no removal by this time. After a partition,
 /// the owners also have to pass on what their side has written, because it may miss until then.
-fn recovers(world: &mut World, was_split: bool, deadline_ms: u64) -> bool {
-    let writes =
-        (0..50).map(|number| format!("ms probe-{number} 0 q\r\n\r\n")).collect::<Vec<_>>().concat();
+fn recover(world: &mut World, was_split: bool, deadline_ms: u64) -> Result<(), String> {
+    let mut result = Err("no time is left to recover".to_owned());
     while world.now_ms() < deadline_ms {
-        let takes_writes = |world: &mut World, node| {
-            !world.is_up(node) || ask(world, &mut Client::new(node), &writes).is_empty()
-        };
-        if world.is_settled()
-            && world.nodes.iter().flat_map(|node| &node.up).all(|up| up.parts.removals.is_empty())
-            && (!was_split || are_all_synced(world))
-            && (0..world.nodes.len()).all(|node| takes_writes(world, node))
-            && world.is_settled()
-        {
-            return true;
+        result = check_recovered(world, was_split);
+        if result.is_ok() {
+            break;
         }
         advance(world, 100);
     }
-    false
+    result
+}
+
+fn check_recovered(world: &mut World, was_split: bool) -> Result<(), String> {
+    let require = |holds: bool, why: &str| holds.then_some(()).ok_or(why.to_owned());
+    require(world.is_settled(), "the cluster has not settled")?;
+    let mut up = world.nodes.iter().flat_map(|node| &node.up);
+    require(up.all(|up| up.parts.removals.is_empty()), "removals are pending")?;
+    require(!was_split || are_all_synced(world), "slots are stale")?;
+    let writes =
+        (0..50).map(|number| format!("ms probe-{number} 0 q\r\n\r\n")).collect::<Vec<_>>().concat();
+    for node in 0..world.nodes.len() {
+        if world.is_up(node) {
+            let errors = ask(world, &mut Client::new(node), &writes);
+            require(errors.is_empty(), &format!("node-{node} answers writes with {errors:?}"))?;
+        }
+    }
+    require(world.is_settled(), "the cluster does not stay settled")
 }
 
 fn are_all_synced(world: &World) -> bool {
