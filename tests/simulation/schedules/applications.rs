@@ -266,6 +266,12 @@ impl Applications {
             .all(|one| one.open.is_empty() && one.held.is_empty() && !one.proxy.dispatch.has_work())
     }
 
+    /// Describes the proxies, for the trace of a schedule that has failed.
+    pub(super) fn describe(&self) -> String {
+        let lines = self.all.iter().map(|one| format!("{:?}", one.proxy.dispatch));
+        lines.collect::<Vec<_>>().join("\n")
+    }
+
     /// Lets the proxies find nodes that were added, as a DNS name would.
     pub(super) fn resolve_names(&mut self, world: &World) {
         for Application { proxy, .. } in &mut self.all {

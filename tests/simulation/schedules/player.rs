@@ -69,14 +69,15 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
         schedule.proxies == 0 || player.finish_applications(ended_ms + RECOVERY_MS);
     let Player { mut world, ledger, mut one_shots, mut applications, was_gentle, errors, .. } =
         player;
+    if !have_proxies_recovered {
+        world.trace(&format!("{}{}", world.describe(), applications.describe()));
+        return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
+    }
     let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
     let was_split = schedule.events.iter().any(is_cut);
     if let Err(why) = recover(&mut world, was_split, ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
         return [(Check::Recovery, format!("{why} after {RECOVERY_MS} ms"))].into();
-    }
-    if !have_proxies_recovered {
-        return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
     }
     applications.seen.audit(&mut world);
     let mut audit = ledger.audit(&mut world);
