@@ -156,8 +156,9 @@ impl NodePeers {
         now: Timestamp,
     ) -> Option<NodeView> {
         let mut views = self.views();
-        views
-            .retain(|view| sides.has_majority_writes(view, now) && !sides.overlooks_minority(view));
+        views.retain(|view| {
+            sides.has_majority_writes(view, now) && !sides.overlooks_minority(view, now)
+        });
         let best = views.into_iter().max_by_key(|&view| {
             let is_in_use = self.side.as_ref().is_some_and(|side| side.is_on_side_of(view));
             (

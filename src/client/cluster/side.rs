@@ -188,10 +188,13 @@ impl Sides {
 
     /// Whether a view claims a majority that includes a node which has acknowledged writes apart from it. It has yet to
     /// notice the partition. A removal there would seem to cover that node, and yet leave it its value.
-    pub(super) fn overlooks_minority(&self, view: &NodeView) -> bool {
+    ///
+    /// But it may also have been the node that acknowledged them which was wrong about who was missing. The others
+    /// then keep their terms for good.
+    pub(super) fn overlooks_minority(&self, view: &NodeView, now: Timestamp) -> bool {
         view.has_majority
             && view.shares_term_with(&self.minority.terms)
-            && !self.has_minority_writes_in(view)
+            && self.minority.lacking_in(view).any(|entry| !entry.is_overruled_by(view, now))
     }
 
     /// The serial of the last batch that may be answered with a view, because it began before all the writes
@@ -302,9 +305,16 @@ mod tests {
         let sides = after_writes(&["c:c1/a1b1"]);
         let views = ["a:a1b1c1", "a:a1b1/c1", "a:a1b1c2", "c:a2b2c1"];
         assert_eq!(
-            views.map(|text| sides.overlooks_minority(&view(text))),
+            views.map(|text| sides.overlooks_minority(&view(text), at(0))),
             [true, false, false, false]
         );
+    }
+
+    /// While d rejoins, it has met a again, but not yet b. Those two were never apart.
+    #[test]
+    fn a_majority_is_used_once_the_node_that_missed_a_part_of_it_has_rejoined() {
+        let sides = after_writes(&["d:a1/b1c1d1"]);
+        assert!(!sides.overlooks_minority(&view("a:a1b1c2d2"), at(0)));
     }
 
     #[test]
