@@ -110,10 +110,12 @@ groups:
           summary: "p99 latency on {{ $labels.instance }} is above 50 ms"
 
       - alert: RingcachedPeerSlow
-        expr: increase(ringcached_breakers_opened_total[5m]) > 0
+        expr: >-
+          sum by (instance) (rate(ringcached_reads_hedged_total[5m]))
+          > 0.01 * sum by (instance) (rate(ringcached_requests_total[5m]))
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has had reads to another node time out"
+          summary: "over 1% of the requests on {{ $labels.instance }} have found another node silent"
 
       - alert: RingcachedClockWrong
         expr: abs(ringcached_member_clock_ahead_seconds) > 2

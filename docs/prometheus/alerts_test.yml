@@ -10,7 +10,8 @@ tests:
       - { series: 'ringcached_stalled_ratio{instance="b"}', values: "0x10 0.5x20" }
       - { series: 'ringcached_slots_without_copy{instance="b"}', values: "0x10 7x20" }
       - { series: 'ringcached_slots_with_too_few_copies{instance="b"}', values: "0x10 70x40" }
-      - { series: 'ringcached_breakers_opened_total{instance="b"}', values: "0x10 1x20" }
+      - { series: 'ringcached_reads_hedged_total{instance="b"}', values: "0x10 500x20" }
+      - { series: 'ringcached_requests_total{instance="b"}', values: "0+1000x30" }
       - { series: 'ringcached_member_clock_ahead_seconds{instance="b",member="a"}', values: "-3600x40" }
       - { series: 'ringcached_transfers_paused{instance="b"}', values: "1x80" }
     alert_rule_test:
@@ -47,7 +48,7 @@ tests:
         alertname: RingcachedPeerSlow
         exp_alerts:
           - exp_labels: { severity: warning, instance: b }
-            exp_annotations: { summary: "b has had reads to another node time out" }
+            exp_annotations: { summary: "over 1% of the requests on b have found another node silent" }
       - eval_time: 10m
         alertname: RingcachedClockWrong
         exp_alerts:

@@ -8,7 +8,6 @@
 //! It must not know who owns a key, what a call carries, or what its failure means for the caller. It
 //! opens no link and reads no clock.
 
-mod breaker;
 mod completion;
 mod latency;
 mod link_traffic;
@@ -26,7 +25,6 @@ mod tests;
 mod timers;
 mod wall_clocks;
 
-pub use breaker::Breakers;
 pub use completion::{CallOutcome, Completion};
 pub use latency::HEDGE_MS;
 pub use link_traffic::SentBytes;

@@ -300,9 +300,9 @@ impl Peer {
         }
     }
 
-    /// Ends the calls past their deadline, and returns their number. A worker's link ends too
+    /// Ends the calls past their deadline. A worker's link ends too
     /// if nothing has arrived on it in all that time, so that its calls take the first link.
-    pub(crate) fn tick(&self, now: Timestamp) -> usize {
+    pub(crate) fn tick(&self, now: Timestamp) {
         let mut overdue = Vec::new();
         let workers = 1..self.links.len() - 1;
         // The transfer thread has a low priority, and may be preempted for long while it holds its
@@ -322,11 +322,9 @@ impl Peer {
                 self.measure(&link, now);
             }
         }
-        let count = overdue.len();
         for call in overdue {
             self.fail(call, CallOutcome::Lost);
         }
-        count
     }
 
     /// Whether the link for cluster messages is open.
@@ -443,8 +441,11 @@ mod tests {
         let _sending = lock(peer.links.last().unwrap());
         let (sender, receiver) = std::sync::mpsc::channel();
         let ticking = Arc::clone(&peer);
-        std::thread::spawn(move || sender.send(ticking.tick(Timestamp::default())));
-        assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(0));
+        std::thread::spawn(move || {
+            ticking.tick(Timestamp::default());
+            sender.send(())
+        });
+        assert_eq!(receiver.recv_timeout(Duration::from_secs(10)), Ok(()));
     }
 
     #[test]
@@ -488,7 +489,7 @@ mod tests {
             peer.record_progress(&link, at(answered_ms));
             let first = std::mem::take(&mut *lock(&peer.links[0]));
             *lock(&peer.links[lane]) = first;
-            assert_eq!(peer.tick(at(5000 + CALL_MS)), 1);
+            peer.tick(at(5000 + CALL_MS));
             link.is_ended()
         };
         assert!(is_ended(1, 4999));
@@ -508,7 +509,8 @@ mod tests {
         peer.answered(&link, calls[0], CallOutcome::Accepted, at(3));
         peer.answered(&link, calls[1], CallOutcome::Refused, at(3));
         assert_eq!(peer.failed_calls(), 1);
-        assert_eq!(peer.tick(at(2 + CALL_MS)), 1, "it is not answered in time");
+        peer.tick(at(2 + CALL_MS));
+        assert_eq!(peer.failed_calls(), 2, "it is not answered in time");
         begin_call(&peer, 3).unwrap();
         peer.unlinked(&link);
         assert_eq!(peer.failed_calls(), 3);

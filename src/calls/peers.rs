@@ -1,6 +1,5 @@
 //! The peers of this node, which all threads share: their links, and how well they answer.
 
-use crate::breaker::{BREAKER_FAILURES, Breakers};
 use crate::completion::{CallOutcome, Completion};
 use crate::link_traffic::{LinkTraffic, SentBytes};
 use crate::overview::OverviewCell;
@@ -16,7 +15,6 @@ use ringcached_wire::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tracing::{info, warn};
 
 /// Peers by their IDs.
 pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
@@ -27,7 +25,6 @@ pub struct Peers {
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
     by_id: Published<PeerMap>,
-    breakers: Breakers,
     unreachable: UnreachableNodes,
     wall_clocks: WallClocks,
     traffic: LinkTraffic,
@@ -43,7 +40,6 @@ impl Peers {
         Self {
             lanes,
             by_id: Published::default(),
-            breakers: Breakers::default(),
             unreachable: UnreachableNodes::default(),
             wall_clocks: WallClocks::default(),
             traffic: LinkTraffic::default(),
@@ -104,12 +100,6 @@ impl Peers {
         self.unreachable.set(nodes);
     }
 
-    /// The circuit breakers, which timeouts open and replies close.
-    #[inline]
-    pub fn breakers(&self) -> &Breakers {
-        &self.breakers
-    }
-
     /// What the peers have said of their wall clocks.
     pub fn wall_clocks(&self) -> &WallClocks {
         &self.wall_clocks
@@ -120,7 +110,6 @@ impl Peers {
         let node = link.node();
         let peer = self.get_or_add(node);
         self.traffic.add(link);
-        self.close_breaker(node);
         let _settling = self.begin_settling();
         peer.linked(link);
     }
@@ -150,31 +139,9 @@ impl Peers {
 
     /// Handles a node that is down: all calls to it end.
     pub fn down(&self, node: NodeId) {
-        self.breakers.clear(node);
         self.wall_clocks.forget(node);
         if let Some(peer) = self.get(node) {
             peer.give_up(|_| CallOutcome::PeerDown);
-        }
-    }
-
-    /// Counts a call that was not answered in time. After a few of them in a row the breaker opens,
-    /// and reads go to other owners.
-    pub fn count_timeout(&self, node: NodeId, now: Timestamp) {
-        if self.breakers.failed(node, now) {
-            let name = self.overviews.last().members.name(node);
-            warn!(
-                node = name,
-                "node {name} did not answer {BREAKER_FAILURES} requests in a row: sending its \
-                 reads to other replicas"
-            );
-        }
-    }
-
-    #[inline]
-    pub(crate) fn close_breaker(&self, node: NodeId) {
-        if self.breakers.clear(node) {
-            let name = self.overviews.last().members.name(node);
-            info!(node = name, "node {name} is answering reads again");
         }
     }
 
@@ -237,9 +204,7 @@ impl Peers {
     /// Ends all calls past their deadline.
     pub fn tick(&self, now: Timestamp) {
         for peer in self.all() {
-            if peer.tick(now) > 0 {
-                self.count_timeout(peer.node, now);
-            }
+            peer.tick(now);
         }
     }
 

@@ -34,7 +34,7 @@ pub struct Rpc {
     by_id: RefCell<Subscriber<PeerMap>>,
     timers: Rc<WorkerTimers>,
     reply_memory: ReplyMemory,
-    /// Nodes that have let a deadline pass, each with a time since which it has been silent.
+    /// Nodes for which a wait has timed out, each with a time since which it has been silent.
     timed_out: RefCell<BTreeMap<NodeId, Timestamp>>,
 }
 
@@ -142,7 +142,6 @@ impl Rpc {
         let has_failed = matches!(outcome, CallOutcome::Refused | CallOutcome::NoRoom);
         let _settling = has_failed.then(|| self.peers.begin_settling());
         self.with_peer(link.node(), |peer| peer.answered(link, call, outcome, now));
-        self.peers.close_breaker(link.node());
     }
 
     /// Records that a part of a reply has arrived, so the peer is neither slow nor silent.
@@ -160,16 +159,17 @@ impl Rpc {
         self.with_peer(node, |peer| peer.is_slow(self.lane, now, ms)).unwrap_or(true)
     }
 
-    /// Records that a wait for a node has ended at its deadline. That counts as long as the node has
-    /// sent nothing since this time.
+    /// Records that a request has stopped waiting for a node, at its deadline or to ask another owner. That
+    /// counts as long as the node has sent nothing since this time.
     pub fn record_timeout(&self, node: NodeId, since: Timestamp) {
         let mut timed_out = self.timed_out.borrow_mut();
         timed_out.retain(|&node, &mut since| self.has_waited_since(node, since));
         timed_out.entry(node).or_insert(since);
     }
 
-    /// Whether a node has let a deadline pass, and has still not answered anything. The calls in
-    /// flight show when it does.
+    /// Whether a wait for a node has timed out, and it has still not answered anything. It needs no probe,
+    /// because the calls in flight show when it does.
+    #[inline]
     pub fn is_timing_out(&self, node: NodeId) -> bool {
         let since = self.timed_out.borrow().get(&node).copied();
         since.is_some_and(|since| self.has_waited_since(node, since))

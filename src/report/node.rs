@@ -31,7 +31,7 @@ pub struct NodeReport {
     pub failed: Vec<FailureReport>,
     /// Why reads found nothing here, whichever node their clients use.
     pub misses: Misses,
-    /// Names of live nodes that reads avoid, because they did not answer this one in time.
+    /// Names of live nodes that have stopped answering this one.
     pub silent_peers: Vec<String>,
     /// While the node joins: why it cannot, one sentence each.
     pub join_troubles: Vec<String>,

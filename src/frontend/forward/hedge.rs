@@ -12,6 +12,7 @@ use ringcached_ring::NodeId;
 use ringcached_wire::Role;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 /// The reads for one key, and the nodes that are being asked.
 pub(super) struct HedgedRead<'a> {
@@ -31,20 +32,21 @@ impl<'a> HedgedRead<'a> {
     pub(super) fn begin(mut self, placed: &PlacedKey, primary: Primary) -> Attempts {
         let Self { dispatcher, key, .. } = self;
         let worker = dispatcher.worker();
-        let breakers = worker.rpc().peers().breakers();
         if let Some(replica) = worker.replica_in_zone(placed)
             && !dispatcher.requests().needs_primary(key)
         {
             self.attempts.push(dispatcher.ask(key, replica, Role::ReplicaRead));
-        } else if let Primary::Other(node) = primary
-            && !breakers.may_ask(node, worker.now())
-            && self.ask_owners_except(Some(node))
-        {
-            breakers.count_skipped_read();
-        } else {
+        } else if !self.skip_silent_primary(primary) {
             self.attempts.extend(dispatcher.ask_primary(key, primary));
         }
         self.attempts
+    }
+
+    /// Asks the other owners at once if an earlier request has already waited for the primary in vain. Returns
+    /// whether it did.
+    fn skip_silent_primary(&mut self, primary: Primary) -> bool {
+        let Primary::Other(node) = primary else { return false };
+        self.dispatcher.worker().rpc().is_timing_out(node) && self.ask_owners_except(Some(node))
     }
 
     /// Goes on asking until the reads are answered. A late node may still be the one to answer.
@@ -164,7 +166,7 @@ pub(super) fn is_late(dispatcher: &Dispatcher, call: &ExecuteCall) -> bool {
     let hedge_ms = worker.rpc().hedge_after_ms(node);
     let allowance_ms = if now > due.after_ms(LATE_CHECK_MS) { 3 * HEDGE_MS.start() } else { 0 };
     if worker.rpc().is_silent_for(node, hedge_ms + allowance_ms, now) {
-        worker.rpc().peers().count_timeout(node, now);
+        worker.rpc().record_timeout(node, now - Duration::from_millis(hedge_ms));
         call.set_patience(Patience::Over);
         return true;
     }

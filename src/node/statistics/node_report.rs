@@ -95,11 +95,16 @@ pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
     SettingsReport { copies, strict_quorum }
 }
 
+/// A peer that is silent for less may just be on a busy machine, and is not worth an operator's attention.
+const SILENCE_MIN: Duration = Duration::from_millis(250);
+
 fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
     let overview = statistics.overviews.last();
     let live =
         overview.members.iter().filter(|(node, member)| *node != statistics.me && member.is_live());
-    let silent = live.filter(|&(node, _)| statistics.peers.breakers().is_open(node));
+    let since = statistics.clock.now() - SILENCE_MIN;
+    let is_silent = |node| statistics.peers.get(node).is_some_and(|peer| peer.is_silent(since));
+    let silent = live.filter(|&(node, _)| is_silent(node));
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
         failover_s: Some(statistics.failovers.failover_time().as_secs_f64()),

@@ -3,7 +3,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use ringcached_replication::REMOVAL_MARGIN_MS;
 
 const PRIMARY: usize = 1;

@@ -4,7 +4,7 @@ use crate::THREE_IMPATIENT;
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::World;
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use ringcached_control::FailoverMode;
 
 const STALLED: usize = 1;

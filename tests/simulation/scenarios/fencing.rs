@@ -5,7 +5,7 @@ use crate::harness::conditions::Conditions;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use crate::{FIVE, THREE};
 use ringcached_cluster::Member;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::World;
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 
 /// Three nodes, and two keys whose primary is node 1. The replica of the first key is on node 2,
 /// that of the second on node 0.

@@ -3,7 +3,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use crate::{FIVE, THREE};
 use ringcached_calls::REPLY_BYTES_HIGH;
 use ringcached_connections::{ConnectionHandler, Next, Output};

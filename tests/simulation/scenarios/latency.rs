@@ -22,11 +22,6 @@ fn sums(world: &World) -> Sums {
     world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums()
 }
 
-fn breakers_opened(world: &mut World) -> String {
-    let text = ask(world, &mut Client::new(0), "stats cluster\r\n");
-    text.lines().find_map(|line| line.strip_prefix("STAT breakers_opened ")).unwrap().to_owned()
-}
-
 /// How long a read of each key takes, and how many reads were hedged.
 fn read(world: &mut World, keys: std::ops::Range<usize>) -> (Vec<u64>, u64) {
     let before = sums(world).reads_hedged;
@@ -56,7 +51,7 @@ fn reads_from_distant_nodes_are_not_hedged() {
     let (took, hedged) = read(&mut world, 0..60);
     let remote_reads = took.iter().filter(|&&ms| ms >= 2 * FAR_MS).count();
     assert!((10..60).contains(&remote_reads), "{took:?}");
-    assert_eq!((hedged, breakers_opened(&mut world).as_str()), (0, "0"));
+    assert_eq!(hedged, 0);
 }
 
 #[test]
@@ -70,7 +65,7 @@ fn reads_do_not_wait_for_a_stalled_distant_node() {
     let (took, hedged) = read(&mut world, 0..60);
     assert!(hedged > 0 && took.iter().all(|&ms| ms < 8 * FAR_MS), "{took:?}");
     let slow = took.iter().filter(|&&ms| ms > 3 * FAR_MS).count();
-    assert!(slow <= 8, "the breaker is open: {took:?}");
+    assert!(slow <= 2, "later reads should skip the node: {took:?}");
 }
 
 /// A node that stalls repeatedly answers late and in bursts. That must not earn it more time.
@@ -95,7 +90,6 @@ fn the_hedge_delay_adapts_to_higher_latency() {
     let (_, hedged) = read(&mut world, 0..60);
     assert!(hedged > 0, "the higher latency should not be measured yet");
     (0..12_000).for_each(|_| world.step());
-    let opened = breakers_opened(&mut world);
     let (took, hedged) = read(&mut world, 0..60);
-    assert_eq!((hedged, breakers_opened(&mut world)), (0, opened), "{took:?}");
+    assert_eq!(hedged, 0, "{took:?}");
 }

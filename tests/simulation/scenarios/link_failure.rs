@@ -4,7 +4,7 @@ use crate::FIVE;
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use ringcached_cluster::NodeState;
 use ringcached_links::PEER_IDLE_MS;
 use std::collections::BTreeSet;

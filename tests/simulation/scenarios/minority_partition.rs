@@ -1,7 +1,7 @@
 //! A minority of the nodes is cut off and returns. Clients use only the majority, so every
 //! acknowledged write stays readable: the minority took no writes.
 
-use super::circuit_breaker::key_owned_by;
+use super::hedged_reads::key_owned_by;
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{World, id};

@@ -7,7 +7,7 @@ use crate::harness::filler::Filler;
 use crate::harness::random::Random;
 use crate::harness::run::{Plan, advance, ask, run_in, wait_until, wait_until_settled};
 use crate::harness::world::World;
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use crate::scenarios::replica_reads::{owners, sum_counter};
 use ringcached_cluster::ReadFrom;
 use ringcached_gossip::GossipConfig;

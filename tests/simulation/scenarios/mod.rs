@@ -3,7 +3,6 @@
 mod accepted_writes;
 mod background;
 pub(crate) mod catch_up;
-pub(crate) mod circuit_breaker;
 pub(crate) mod clock_skew;
 pub(crate) mod deadline;
 mod dismissal;
@@ -17,6 +16,7 @@ mod full_restart;
 pub(crate) mod get_and_touch;
 pub(crate) mod graceful_stop;
 pub(crate) mod hand_over;
+pub(crate) mod hedged_reads;
 pub(crate) mod large_values;
 pub(crate) mod latency;
 pub(crate) mod link_failure;

@@ -8,7 +8,7 @@ use crate::harness::run::{Plan, advance, ask, run, wait_until, wait_until_settle
 use crate::harness::snapshot::Snapshot;
 use crate::harness::world::{World, id};
 use crate::scenarios::catch_up::stat;
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use crate::scenarios::minority_partition::Cut;
 use crate::scenarios::replica_reads::owners;
 use crate::{FIVE, THREE};

@@ -4,7 +4,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{Delivery, World, id};
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use crate::{FIVE, FIVE_PRIMARY_READS, THREE};
 use ringcached_cluster::{NodeState, ReadFrom};
 use ringcached_connections::{ConnectionHandler, Next, Output};

@@ -3,7 +3,7 @@
 use crate::harness::client::Client;
 use crate::harness::run::{Plan, ask, wait_until_settled};
 use crate::harness::world::{World, id};
-use crate::scenarios::circuit_breaker::key_owned_by;
+use crate::scenarios::hedged_reads::key_owned_by;
 use ringcached_cluster::MemberEvent;
 
 /// Whether `node` counts `other` among the nodes that take copies.

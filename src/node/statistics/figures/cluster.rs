@@ -233,12 +233,6 @@ pub(in crate::statistics) fn ring(summary: &SlotSummary, out: &mut Sink<'_, '_>)
 }
 
 fn links(statistics: &Statistics, out: &mut Sink<'_, '_>) {
-    let (opened, skipped_reads) = statistics.peers.breakers().counts();
-    out.figure(opened).stat("breakers_opened").counter(
-        "ringcached_breakers_opened_total",
-        "Times a circuit breaker opened because another node did not answer reads",
-    );
-    out.stat("reads_past_breakers", skipped_reads);
     out.figure(statistics.relayed_nodes().len() as u64).gauge(
         "ringcached_relayed_peers",
         "Nodes that this one only reaches through a third, because the direct link is broken",

@@ -102,12 +102,6 @@ pub(in crate::statistics) fn peer(
         "ringcached_peer_calls_failed_total",
         "Messages that another node refused or did not answer",
     );
-    let is_open = statistics.peers.breakers().is_open(node);
-    out.stat(format_args!("{node}:breaker"), if is_open { "open" } else { "closed" });
-    out.figure(is_open).labels(labels).gauge(
-        "ringcached_peer_breaker_open",
-        "Whether the circuit breaker for another node is open, so that reads skip it",
-    );
     out.figure(u64::from(statistics.repairs.stale.count(node)))
         .stat(format_args!("{node}:stale_slots"))
         .json(&mut json.stale_slots)

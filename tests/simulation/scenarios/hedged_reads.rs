@@ -1,16 +1,13 @@
 //! A node that accepts requests and never answers.
 
 use crate::harness::client::{BatchResult, Client};
-use crate::harness::run::{Plan, ask, wait_until, wait_until_settled};
+use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
 
 use ringcached_cluster::ReadFrom;
 
 /// How long a read waits for the primary before it asks a second replica.
 const HEDGE_MS: u64 = 25;
-
-/// The breaker opens after fewer slow reads than this.
-const SLOW_READS_MAX: usize = 8;
 
 /// A key with this primary and this other owner.
 pub(crate) fn key_owned_by(world: &World, primary: usize, other: usize) -> String {
@@ -32,10 +29,8 @@ fn read(world: &mut World, client: &mut Client, key: &str) -> u64 {
     world.now_ms() - from
 }
 
-fn stat(world: &mut World, name: &str) -> String {
-    let text = ask(world, &mut Client::new(0), "stats cluster\r\n");
-    let start = format!("STAT {name} ");
-    text.lines().find_map(|line| line.strip_prefix(&start)).unwrap().to_owned()
+fn reads_hedged(world: &World) -> u64 {
+    world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.sums().reads_hedged
 }
 
 fn three_nodes(seed: u64) -> World {
@@ -46,65 +41,37 @@ fn three_nodes(seed: u64) -> World {
 }
 
 #[test]
-fn an_unresponsive_node_slows_only_the_first_reads() {
+fn an_unresponsive_node_slows_only_the_first_read() {
     for (seed, other) in [(1, 0), (2, 2)] {
         let mut world = three_nodes(seed);
         let mut client = Client::new(0);
         let key = key_owned_by(&world, 1, other);
         ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
-        let breaker = format!("{}:breaker", id(1));
-        assert_eq!(stat(&mut world, &breaker), "closed");
-
+        world.has_delay_spikes = false;
+        advance(&mut world, 100);
         world.cut(0, 1);
-        let mut first = Vec::new();
-        while stat(&mut world, &breaker) == "closed" && first.len() < SLOW_READS_MAX {
-            first.push(read(&mut world, &mut client, &key));
+        assert!(read(&mut world, &mut client, &key) >= HEDGE_MS);
+        for _ in 0..100 {
+            assert!(read(&mut world, &mut client, &key) < HEDGE_MS);
+            advance(&mut world, 10);
         }
-        assert!(
-            first.len() < SLOW_READS_MAX && first.iter().all(|&ms| ms >= HEDGE_MS),
-            "{first:?}"
-        );
-        let from = world.now_ms();
-        let mut later: Vec<u64> = (0..20).map(|_| read(&mut world, &mut client, &key)).collect();
-        later.sort_unstable();
-        assert!(later[later.len() / 2] < 10, "{later:?}");
-        // From time to time, one slow read probes the node.
-        let mut slow = 0;
-        while world.now_ms() < from + 1100 {
-            slow += usize::from(read(&mut world, &mut client, &key) >= HEDGE_MS);
-        }
-        // Some answers of other nodes are late too. Without the breaker all reads would be slow:
-        // about forty.
-        assert!((1..20).contains(&slow), "{slow}");
-        assert_eq!(stat(&mut world, "breakers_opened"), "1");
-        assert!(stat(&mut world, "reads_past_breakers").parse::<usize>().unwrap() >= 20);
 
         world.heal();
-        let healed = world.now_ms();
-        while stat(&mut world, &breaker) == "open" {
-            world.step();
-            assert!(
-                world.now_ms() < healed + 1000,
-                "the breaker stays open although the node answers"
-            );
-        }
-        let bypassed = stat(&mut world, "reads_past_breakers");
+        advance(&mut world, HEDGE_MS);
+        let before = reads_hedged(&world);
         read(&mut world, &mut client, &key);
-        assert_eq!(stat(&mut world, "reads_past_breakers"), bypassed);
+        assert_eq!(reads_hedged(&world), before, "the primary is asked again");
     }
 }
 
 #[test]
-fn writes_go_to_the_primary_while_the_breaker_is_open() {
+fn writes_go_to_a_primary_that_reads_skip() {
     let mut world = three_nodes(3);
     let mut client = Client::new(0);
     let key = key_owned_by(&world, 1, 2);
     ask(&mut world, &mut client, &format!("set {key} 0 0 1\r\nx\r\n"));
     world.cut(0, 1);
-    for _ in 0..SLOW_READS_MAX {
-        read(&mut world, &mut client, &key);
-    }
-    assert_eq!(stat(&mut world, "breakers_opened"), "1");
+    read(&mut world, &mut client, &key);
     // A write waits for its primary, and a read behind it waits for the write.
     let request = format!("set {key} 0 0 1\r\ny\r\nget {key}\r\n");
     let mut writer = Client::new(0);
@@ -113,7 +80,7 @@ fn writes_go_to_the_primary_while_the_breaker_is_open() {
         world.step();
         assert_eq!(writer.poll(&world), None);
     }
-    // A delay spike would make the read slow, whatever the breaker does.
+    // A delay spike would make the read slow, whichever owner it asks.
     world.has_delay_spikes = false;
     assert!(read(&mut world, &mut client, &key) < HEDGE_MS);
     world.heal();

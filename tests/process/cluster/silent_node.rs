@@ -19,11 +19,9 @@ fn reads_bypass_a_stalled_node() {
                 &format!("VALUE key-{key} 0 1\r\nx\r\nEND\r\n"),
             );
         }
-        client.count("stats cluster", "reads_past_breakers") > 0
+        client.count("stats cluster", "reads_hedged") > 0
     });
-    cluster[0].wait_for_log("WARN node node-2 did not answer 4 requests in a row");
     cluster[2].signal("CONT");
-    cluster[0].wait_for_log("INFO node node-2 is answering reads again");
 }
 
 /// With this profile, the stalled node is not declared down for many seconds.
