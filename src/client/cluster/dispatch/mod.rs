@@ -775,7 +775,7 @@ impl Dispatch {
         if has_stalling {
             self.recall_from_left_behind(now);
             // A node only tells its view along with a reply, and no other request may be under way.
-            if let Some(other) = self.peers.any_responsive(now.unix_ms() as usize) {
+            if let Some(other) = self.peers.any_responsive((now.unix_ms() / TICK_MS) as usize) {
                 self.peers.get_mut(other).link(LinkKind::Main).ping();
             }
         }
