@@ -12,6 +12,7 @@ use crate::epochs::RETENTION;
 use ringcached_protocol::item::Timestamp;
 use ringcached_store::Fingerprints;
 use ringcached_sync::Locked;
+use ringcached_wire::NamedGaps;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
@@ -75,14 +76,14 @@ impl KeyGaps {
         self.0.locked().complete_after < time
     }
 
-    /// The fingerprints of the keys that this node may have come to lack since a time, if it knows them all. If
-    /// that is before a restart, the asker has to vouch that the earlier process `had_caught_up`.
-    pub fn keys_since(&self, time: Timestamp, had_caught_up: bool) -> Option<Vec<u32>> {
+    /// What this node may have come to lack since a time, if it knows. If that is before a restart, the asker has to
+    /// vouch that the earlier process `had_caught_up`.
+    pub fn since(&self, time: Timestamp, had_caught_up: bool) -> Option<NamedGaps> {
         let log = self.0.locked();
-        let is_known = log.complete_after < time && (had_caught_up || log.restarted_at < time);
-        is_known.then(|| {
-            log.by_second.range(time.unix_s()..).flat_map(|(_, keys)| keys).copied().collect()
-        })
+        let has_restarted = log.restarted_at >= time;
+        let keys = log.by_second.range(time.unix_s()..).flat_map(|(_, keys)| keys).copied();
+        (log.complete_after < time && (had_caught_up || !has_restarted))
+            .then(|| NamedGaps { keys: keys.collect(), has_restarted })
     }
 
     /// All keys in the log.

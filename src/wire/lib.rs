@@ -48,5 +48,5 @@ pub use receipt::{EncodedReceipt, Receipt, WriteAttempt, WriteId, WriteTag};
 pub use removal::{HANDED_REMOVALS_MAX, HandedRemoval};
 pub use request::{ForwardedRequest, MirrorLease, MirrorRequest, MirrorTerms, Reply};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
-pub use sync::{ListedItem, PrefixFlush, SYNC_ENTRIES_MAX};
+pub use sync::{ListedItem, NamedGaps, PrefixFlush, SYNC_ENTRIES_MAX};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -86,6 +86,33 @@ impl<'a> PrefixFlush<'a> {
     }
 }
 
+/// The answer to an [`AskGaps`](crate::AskGaps).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedGaps {
+    /// The fingerprints of the keys that the node may lack.
+    pub keys: Vec<u32>,
+    /// Whether it has restarted in the time in question, and so has forgotten the copies that it had turned away.
+    pub has_restarted: bool,
+}
+
+impl NamedGaps {
+    /// The bytes for a [`SyncAnswer`](crate::SyncAnswer).
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let keys = self.keys.iter().flat_map(|key| key.to_le_bytes());
+        std::iter::once(self.has_restarted.into()).chain(keys).collect()
+    }
+
+    /// None if the bytes are malformed.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (&has_restarted, keys) = bytes.split_first()?;
+        let (keys, []) = keys.as_chunks() else { return None };
+        let keys = keys.iter().map(|key| u32::from_le_bytes(*key)).collect();
+        Some(Self { keys, has_restarted: has_restarted != 0 })
+    }
+}
+
 fn entries<const BYTES: usize>(list: &[u8]) -> Result<&[[u8; BYTES]], DecodeError> {
     match list.as_chunks() {
         (entries, _) if entries.len() > SYNC_ENTRIES_MAX => Err(DecodeError::LimitExceeded),
@@ -114,6 +141,14 @@ mod tests {
         let tombstone = ListedItem { is_tombstone: true, is_won: false, ..item };
         tombstone.append_to(&mut list);
         assert!(ListedItem::read_list(&list).unwrap().eq([item, tombstone]));
+    }
+
+    #[test]
+    fn the_bytes_of_named_gaps_never_change() {
+        let gaps = NamedGaps { keys: vec![2, 3], has_restarted: true };
+        let bytes = gaps.encode();
+        assert_eq!(bytes, b"\x01\x02\0\0\0\x03\0\0\0");
+        assert_eq!([9, 8, 0].map(|len| NamedGaps::decode(&bytes[..len])), [Some(gaps), None, None]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(crate) struct SyncBaseline {
     has_rejoined: bool,
 }
 
-/// See [`KeyGaps::keys_since`].
+/// See [`KeyGaps::since`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GapQuestion {
     pub(crate) since: Timestamp,

@@ -22,12 +22,12 @@ use super::baseline::GapQuestion;
 use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::CallOutcome;
-use ringcached_protocol::item::{Timestamp, Version};
+use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{GapFilter, Marks, SyncCounters, SyncReason, SyncScope};
 use ringcached_ring::NodeId;
-use ringcached_store::{Fingerprints, Store};
+use ringcached_store::Store;
 use ringcached_sync::SlotSet;
-use ringcached_wire::SYNC_ENTRIES_MAX;
+use ringcached_wire::{NamedGaps, SYNC_ENTRIES_MAX};
 use std::mem;
 
 /// Maximum digest requests to one node at a time. A ring of 2^20 slots takes 16 round trips.
@@ -96,11 +96,10 @@ impl DigestComparison {
             match call.take() {
                 None => return ComparisonState::UnderWay,
                 Some(CallOutcome::Answered(bytes)) => {
-                    let named = bytes.as_chunks().0.iter().map(|key| u32::from_le_bytes(*key));
-                    let mut keys = Fingerprints::default();
-                    keys.add(&named.collect::<Vec<_>>());
-                    self.scope.gaps =
-                        Some(GapFilter { keys, written_from: Version::start_of(*since) });
+                    let Some(named) = NamedGaps::decode(&bytes) else {
+                        return ComparisonState::Lost;
+                    };
+                    self.scope.gaps = Some(GapFilter::new(&named, *since));
                     self.scope.differing = mem::take(undelivered);
                     return ComparisonState::Over(mem::take(&mut self.scope));
                 }

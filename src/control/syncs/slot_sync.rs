@@ -170,8 +170,9 @@ impl SlotSync {
                 continue;
             }
             let marks = self.repairs.stale.begin_sync(to);
-            let is_explained = marks.undelivered.len() == marks.slots.len();
-            if let Some(question) = question(to).filter(|_question| !is_explained) {
+            // Slots that have missed a copy are listed in full, whatever the node says of its gaps.
+            let are_all_undelivered = marks.undelivered.len() == marks.slots.len();
+            if !are_all_undelivered && let Some(question) = question(to) {
                 let comparison = DigestComparison::begin_with_gaps(to, marks, question, now, out);
                 self.comparisons.insert(to, comparison);
             } else if self.store.stats().items > 0 {

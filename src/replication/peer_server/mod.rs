@@ -258,11 +258,10 @@ impl PeerServer {
 
     fn send_gaps(&self, link: &Link, AskGaps { call, since_ms, had_caught_up }: AskGaps) {
         let since = Timestamp::from_unix_ms(since_ms);
-        let Some(keys) = self.repairs.gaps.keys_since(since, had_caught_up) else {
+        let Some(gaps) = self.repairs.gaps.since(since, had_caught_up) else {
             return acknowledge(link, call, false);
         };
-        let bytes: Vec<u8> = keys.into_iter().flat_map(u32::to_le_bytes).collect();
-        respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &bytes }));
+        respond(link, &Message::SyncAnswer(SyncAnswer { call, bytes: &gaps.encode() }));
     }
 
     /// Answers the first step of a slot sync.

@@ -133,11 +133,12 @@ impl Pass {
         began: Duration,
     ) -> Self {
         let part = |(node, scope)| (node, Part::new(node, scope, Vec::new()));
+        let parts: BTreeMap<NodeId, Part> = scopes.into_iter().map(part).collect();
         Self {
             repairs: Arc::clone(repairs),
-            parts: scopes.into_iter().map(part).collect(),
+            is_scanned: parts.values().all(|part| part.scope.is_empty()),
+            parts,
             walk: FullWalk::default(),
-            is_scanned: false,
             lists: VecDeque::new(),
             wanted: VecDeque::new(),
             loading: VecDeque::new(),

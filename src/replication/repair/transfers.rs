@@ -2,10 +2,11 @@
 //! the control thread, and the transfer thread carries them out.
 
 use crate::copies::batch::CopyCall;
-use ringcached_protocol::item::Version;
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{Fingerprints, StoredItem};
 use ringcached_sync::{Locked, SlotSet};
+use ringcached_wire::NamedGaps;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -356,10 +357,28 @@ pub struct SyncScope {
 /// The items that a node may have come to lack since some moment.
 #[derive(Clone, Debug)]
 pub struct GapFilter {
-    /// The keys that it has named.
-    pub keys: Fingerprints,
-    /// It may not know of all writes from this version on. It forgets the copies that it has turned away if it restarts.
-    pub written_from: Version,
+    /// The keys that it has named, if any.
+    keys: Option<Fingerprints>,
+    /// It has restarted, and may have turned away any write from this version on.
+    written_from: Option<Version>,
+}
+
+impl GapFilter {
+    /// `since` is the moment that the node was asked about.
+    #[must_use]
+    pub fn new(named: &NamedGaps, since: Timestamp) -> Self {
+        let mut keys = Fingerprints::default();
+        keys.add(&named.keys);
+        Self {
+            keys: (!named.keys.is_empty()).then_some(keys),
+            written_from: named.has_restarted.then(|| Version::start_of(since)),
+        }
+    }
+
+    fn includes(&self, hash: KeyHash, version: Version) -> bool {
+        self.written_from.is_some_and(|from| version >= from)
+            || self.keys.as_ref().is_some_and(|keys| keys.contains(hash.fingerprint()))
+    }
 }
 
 impl SyncScope {
@@ -369,12 +388,16 @@ impl SyncScope {
         Self { differing: slots.clone(), slots, ..Self::default() }
     }
 
+    /// Whether the receiver is known to lack nothing, which saves a walk through the memory.
+    pub(super) fn is_empty(&self) -> bool {
+        let is_none = |gaps: &GapFilter| gaps.keys.is_none() && gaps.written_from.is_none();
+        self.differing.is_empty() && self.gaps.as_ref().is_some_and(is_none)
+    }
+
     /// Whether the sync covers an item or a tombstone in this slot.
     pub(super) fn includes(&self, hash: KeyHash, slot: u32, item: &StoredItem<'_>) -> bool {
         let may_differ = || match &self.gaps {
-            Some(GapFilter { keys, written_from }) => {
-                item.meta().version >= *written_from || keys.contains(hash.fingerprint())
-            }
+            Some(gaps) => gaps.includes(hash, item.meta().version),
             // Tombstones are in no digest.
             None => item.is_tombstone(),
         };

@@ -187,3 +187,30 @@ fn a_full_node_that_was_away_gets_what_it_has_missed_without_a_comparison() {
         assert_eq!(timed(&mut world, 1, &reads).0, "VA 1\r\nw\r\nVA 1\r\nt\r\n", "{restarts}");
     }
 }
+
+/// A node that is stopping turns copies away, and only it knows which. It forgets that when it restarts.
+#[test]
+#[ignore = "full suite"]
+fn a_warm_restart_gets_the_writes_that_the_node_turned_away_while_it_stopped() {
+    for seed in 0..4 {
+        let mut world = calm_world(seed, &Plan { copies: 3, ..THREE });
+        let mut clients: Vec<Client> = (0..16).map(|number| Client::new(number % 2 * 2)).collect();
+        let mut written = 0;
+        world.stop(1);
+        while world.nodes[1].up.is_some() || clients.iter().any(Client::is_busy) {
+            for client in &mut clients {
+                if client.is_busy() {
+                    client.poll(&world);
+                } else if world.nodes[1].up.is_some() {
+                    client.begin(&mut world, &format!("ms key-{written} 1\r\nx\r\n"));
+                    written += 1;
+                }
+            }
+            world.step();
+        }
+        world.start_warm(1);
+        wait_until_settled(&mut world, seed, "after the restart");
+        let items = world.nodes[1].up.as_ref().unwrap().parts.store.stats().items;
+        assert_eq!(items, written, "seed {seed}");
+    }
+}
