@@ -3,6 +3,7 @@
 
 The programs that are named after a client try its features. shared.* makes all of them write and
 read the same keys through three nodes, and faults.py runs the examples of docs/clients.md while nodes fail.
+sessions.py keeps users of Django and PHP logged in while nodes freeze.
 
 A missing tool or client is a failure. .ci/install installs those that Debian has, and this script
 installs those from PyPI and npm into a temporary folder.
@@ -180,6 +181,10 @@ def check_examples(program, check, rounds):
     return check
 
 
+def check_sessions(program):
+    return output([HERE / "sessions.py", program], script.TIMEOUT_S * 3)
+
+
 def main():
     parser = script.argument_parser(__doc__)
     parser.add_argument("ringcached", type=script.built_program)
@@ -195,6 +200,7 @@ def main():
         for check in faults.CHECKS:
             run = partial(check_examples, program, check, arguments.rounds)
             report.check("docs/clients.md", "-", run)
+        report.check("sessions", versions["Django"], partial(check_sessions, program))
     return report.has_failed
 
 
