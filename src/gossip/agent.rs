@@ -17,7 +17,8 @@ use ringcached_cluster::{
 };
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{
-    GossipMessage, Identity, NodeInfoVersion, Recipient, SwimState, decode_gossip, swim_header,
+    DisputePath, GossipMessage, Identity, NodeInfoVersion, Recipient, SwimState, decode_gossip,
+    swim_header,
 };
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -289,17 +290,7 @@ impl Agent {
                 self.infos.answer_request(me, from, &nodes, &mut self.effects);
             }
             GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
-            GossipMessage::Dispute {
-                from,
-                of,
-                founded: (generation, by),
-                has_majority,
-                has_outrun_journals,
-            } => {
-                let founded = ClusterId { generation, founder: NodeId(by) };
-                let claim = PartitionClaim { cluster: founded, has_majority, has_outrun_journals };
-                self.answer_dispute(from, &of, claim);
-            }
+            GossipMessage::Dispute { .. } => self.handle_dispute(message),
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {
                 let state = self.infos.own_state();
                 self.id_guard.handle_id_in_use(by, from, state, &self.detector, self.effects.now);
@@ -329,7 +320,7 @@ impl Agent {
         // Another process with this node's id learns that from its introduction.
         let Some(from) = sender(message).filter(|from| from.node() != me) else { return false };
         if self.detector.reported().is_down(&from) {
-            self.dispute(from);
+            self.dispute(from, None);
         } else if let Some(holder) = self.detector.reported().replacement(&from) {
             self.effects.send(from.address, &GossipMessage::IdInUse { by: holder, of: from });
         } else {
@@ -366,15 +357,55 @@ impl Agent {
     }
 
     /// Sends a node that this node has declared down a notice with this node's claim.
-    fn dispute(&mut self, of: Identity) {
+    fn dispute(&mut self, of: Identity, relay: Option<Identity>) {
         if self.participation.takes_part() {
-            self.effects.send(of.address, &self.claim.notice(self.detector.me(), of));
+            let path = relay.map_or(DisputePath::Direct, DisputePath::ToRelay);
+            let notice = self.claim.notice(self.detector.me(), of, path);
+            self.effects.send(relay.unwrap_or(of).address, &notice);
         }
+    }
+
+    /// Disputes with one of the members that are down, in case `relay` can reach it.
+    fn dispute_through(&mut self, relay: Identity) {
+        if let Some(down) = self.detector.random_down(&mut self.effects) {
+            self.dispute(down, Some(relay));
+        }
+    }
+
+    fn handle_dispute(&mut self, mut message: GossipMessage<'_>) {
+        let GossipMessage::Dispute {
+            from,
+            of,
+            founded,
+            has_majority,
+            has_outrun_journals,
+            ref mut path,
+        } = message
+        else {
+            return;
+        };
+        let relay = match *path {
+            DisputePath::Direct => None,
+            DisputePath::FromRelay(relay) => Some(relay),
+            DisputePath::ToRelay(relay) => {
+                *path = DisputePath::FromRelay(relay);
+                return self.effects.send(of.address, &message);
+            }
+        };
+        let cluster = ClusterId { generation: founded.0, founder: NodeId(founded.1) };
+        let claim = PartitionClaim { cluster, has_majority, has_outrun_journals };
+        self.answer_dispute(from, &of, claim, relay);
     }
 
     /// Handles the message of a node that has declared this one down: the node with the lesser
     /// claim rejoins.
-    fn answer_dispute(&mut self, by: Identity, of: &Identity, theirs: PartitionClaim) {
+    fn answer_dispute(
+        &mut self,
+        by: Identity,
+        of: &Identity,
+        theirs: PartitionClaim,
+        relay: Option<Identity>,
+    ) {
         // In a tie, the other node rejoins at once, and the news of that may overtake its answer.
         let is_outdated = self.detector.reported().is_outdated(&by) && !self.claim.is_tie(theirs);
         if *of != self.detector.me() || is_outdated || !self.participation.is_running() {
@@ -382,7 +413,7 @@ impl Agent {
         }
         let order = self.claim.compare(&by, theirs, self.detector.reported(), self.effects.now);
         if order != Ordering::Less {
-            self.dispute(by);
+            self.dispute(by, relay);
         }
         if order != Ordering::Greater {
             self.participation.plan_rejoin(Cause::ReportedBy(by.node()), &mut self.effects);
@@ -498,6 +529,7 @@ impl Agent {
         }
         if let Some(member) = self.detector.random_live(&mut self.effects) {
             self.detector.announce(member, &mut self.effects);
+            self.dispute_through(member);
         }
     }
 
@@ -594,12 +626,13 @@ impl Agent {
         }
         if member.state == SwimState::Down {
             self.infos.retire(member.identity);
-            self.dispute(member.identity);
+            self.dispute(member.identity, None);
             if self.participation.takes_part() {
                 self.detector.spread_now(&mut self.effects);
             }
         } else if is_new {
             self.infos.unretire(member.identity);
+            self.dispute_through(member.identity);
             // A known node info is reported again, because the caller may have dropped it together
             // with the member.
             let info = self.infos.find_or_request(&member.identity, &mut self.effects);

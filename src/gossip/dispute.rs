@@ -10,10 +10,14 @@
 //!
 //! If neither node has a majority, both rejoin. A dispute only picks the ring: which items stay is up to
 //! the epochs.
+//!
+//! Suppose that the link between A and C is broken, and that B restarts. A and C have declared each other down
+//! meanwhile, and B meets both. Neither would ever hear of the other again, and each would keep telling B that the
+//! other is down. So disputes also travel through a third node.
 
 use crate::reported::ReportedMembers;
 use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
-use ringcached_wire::gossip::{GossipMessage, Identity};
+use ringcached_wire::gossip::{DisputePath, GossipMessage, Identity};
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -67,7 +71,12 @@ impl OwnClaim {
     }
 
     /// The message that tells a node that this one has declared it down, and with which claim.
-    pub(crate) fn notice(&self, from: Identity, of: Identity) -> GossipMessage<'static> {
+    pub(crate) fn notice(
+        &self,
+        from: Identity,
+        of: Identity,
+        path: DisputePath,
+    ) -> GossipMessage<'static> {
         let PartitionClaim {
             cluster: ClusterId { generation, founder },
             has_majority,
@@ -79,6 +88,7 @@ impl OwnClaim {
             founded: (generation, founder.0),
             has_majority,
             has_outrun_journals,
+            path,
         }
     }
 
@@ -120,12 +130,28 @@ mod tests {
     struct Trio {
         now: Duration,
         agents: BTreeMap<u64, Agent>,
-        is_cut: bool,
+        is_cut: fn(u64, u64) -> bool,
         renewed: Vec<u64>,
         down: Vec<(u64, u64)>,
     }
 
+    fn agent(info: NodeInfo, now: Duration) -> Agent {
+        let seed = info.node.0;
+        let mut agent = Agent::new(GossipConfig::local(), info, seed, now);
+        agent.set_seeds(&[1, 2, 3].map(address), now);
+        agent
+    }
+
     impl Trio {
+        fn connected() -> Self {
+            let now = Duration::ZERO;
+            let agents = (1..=3).map(|node| (node, agent(info(node), now))).collect();
+            let mut trio =
+                Self { now, agents, is_cut: |_, _| false, renewed: Vec::new(), down: Vec::new() };
+            trio.run(3);
+            trio
+        }
+
         fn run(&mut self, seconds: u32) {
             let end = self.now + Duration::from_secs(1) * seconds;
             while self.now < end {
@@ -138,7 +164,7 @@ mod tests {
                     }
                 }
                 for (from, to, bytes) in packets {
-                    let is_cut = |to: u64| self.is_cut && (from == 1) != (to == 1);
+                    let is_cut = |to: u64| (self.is_cut)(from, to);
                     let to = (1..=3).find(|&node| address(node) == to && !is_cut(node));
                     if let Some(agent) = to.and_then(|to| self.agents.get_mut(&to)) {
                         agent.handle_packet(address(from), &bytes, self.now);
@@ -160,19 +186,8 @@ mod tests {
     /// Cuts node 1 off from the two others until each side has declared the other down, and
     /// reconnects them. Returns the nodes that rejoin.
     fn after_a_partition(one: PartitionClaim, others: PartitionClaim) -> Vec<u64> {
-        let config = GossipConfig::local();
-        let agents = (1..=3).map(|node| {
-            let mut agent = Agent::new(config.clone(), info(node), node, Duration::ZERO);
-            agent.set_seeds(&[1, 2, 3].map(address), Duration::ZERO);
-            (node, agent)
-        });
-        let now = Duration::ZERO;
-        let agents = agents.collect();
-        let renewed = Vec::new();
-        let down = Vec::new();
-        let mut world = Trio { now, agents, is_cut: false, renewed, down };
-        world.run(3);
-        world.is_cut = true;
+        let mut world = Trio::connected();
+        world.is_cut = |from, to| (from == 1) != (to == 1);
         for (&node, agent) in &mut world.agents {
             agent.set_claim(if node == 1 { one } else { others }, world.now);
         }
@@ -180,12 +195,29 @@ mod tests {
         world.down.sort_unstable();
         assert_eq!(world.down, [(1, 2), (1, 3), (2, 1), (3, 1)]);
         world.down.clear();
-        world.is_cut = false;
+        world.is_cut = |_, _| false;
         world.run(10);
         assert!(world.agents.values().all(|agent| agent.live() == 2));
         assert!(!world.down.iter().any(|&(_, node)| others > one && node != 1), "{:?}", world.down);
         world.renewed.sort_unstable();
         world.renewed
+    }
+
+    #[test]
+    fn two_nodes_without_a_link_find_each_other_through_one_that_has_restarted() {
+        let mut world = Trio::connected();
+        world.is_cut = |_, _| true;
+        world.run(10);
+        for agent in world.agents.values_mut() {
+            agent.set_claim(MAJORITY, world.now);
+        }
+        world.agents.insert(2, agent(NodeInfo { generation: 100, ..info(2) }, world.now));
+        world.is_cut = |from, to| from != 2 && to != 2;
+        world.run(5);
+        assert!(world.agents.values().all(|agent| agent.live() == 2));
+        world.renewed.clear();
+        world.run(10);
+        assert_eq!(world.renewed, []);
     }
 
     #[test]

@@ -251,6 +251,8 @@ pub enum GossipMessage<'a> {
         has_majority: bool,
         /// Whether the receiver is going to drop all its items for lack of journals.
         has_outrun_journals: bool,
+        /// How it travels. The answer takes the same way back.
+        path: DisputePath,
     },
     /// Tells another process with the sender's node id that the id is in use.
     IdInUse {
@@ -274,12 +276,24 @@ impl GossipMessage<'_> {
             | Self::InfoVersions { to, .. }
             | Self::InfoRequest { to, .. }
             | Self::InfoUpdate { to, .. } => *to,
-            Self::SuspectNotice { of, .. }
+            Self::Dispute { path: DisputePath::ToRelay(of), .. }
+            | Self::SuspectNotice { of, .. }
             | Self::Dispute { of, .. }
             | Self::IdInUse { of, .. } => (*of).into(),
             Self::Time => Recipient::Anyone,
         })
     }
+}
+
+/// The way of a [`GossipMessage::Dispute`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum DisputePath {
+    /// Straight to the node that it concerns.
+    Direct,
+    /// This node is to pass it on.
+    ToRelay(Identity),
+    /// This node has passed it on.
+    FromRelay(Identity),
 }
 
 /// The bytes are not a valid gossip message.
@@ -420,8 +434,9 @@ mod tests {
                     founded: (4, 5),
                     has_majority: true,
                     has_outrun_journals: false,
+                    path: DisputePath::ToRelay(of),
                 },
-                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1, 0]].concat(),
+                [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1, 0, 1], &IDENTITY].concat(),
             ),
             (GossipMessage::IdInUse { by: of, of }, [&[8], &IDENTITY[..], &IDENTITY].concat()),
             (GossipMessage::Time, vec![9]),
