@@ -22,6 +22,8 @@ pub enum FencingMessage {
         asked_ms: u64,
         /// Whether the sender may answer requests, and so could stand in for a silent node.
         has_lease: bool,
+        /// How long its own lease lasts, which shows how slow it has been lately.
+        term_ms: u32,
     },
     /// The sender is never going to renew this lease again. It goes to the other watcher.
     Promise {

@@ -162,6 +162,10 @@ impl FencingFacts for KnownFacts<'_> {
         (member.is_live() && member.is_compatible()).then_some(member.generation)
     }
 
+    fn generation(&self, node: NodeId) -> Option<u64> {
+        self.known.members().find(node).map(|member| member.generation)
+    }
+
     fn live_peers(&self) -> Vec<NodeId> {
         self.known.membership().live_members().map(|(node, _)| node).collect()
     }

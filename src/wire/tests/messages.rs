@@ -256,8 +256,8 @@ fn golden_mirrors() -> Vec<(Message<'static>, &'static str)> {
 fn golden_sync_and_reports() -> Vec<(Message<'static>, &'static str)> {
     vec![
         (
-            Message::Fencing(FencingMessage::Present { asked_ms: 7, has_lease: true }),
-            r"\x04\x00\x00\x00!\x03\x07\x01",
+            Message::Fencing(FencingMessage::Present { asked_ms: 7, has_lease: true, term_ms: 9 }),
+            r"\x05\x00\x00\x00!\x03\x07\x01\t",
         ),
         (
             Message::AskGaps(AskGaps { call: 7, since_ms: 8, had_caught_up: true }),

@@ -8,6 +8,7 @@ use crate::harness::world::{World, id};
 use crate::scenarios::hedged_reads::key_owned_by;
 use crate::{FIVE, THREE};
 use ringcached_cluster::Member;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The lease, and the takeover after it.
@@ -188,29 +189,47 @@ fn a_full_node_that_was_away_gets_what_it_has_missed_without_a_comparison() {
     }
 }
 
-/// A node that is stopping turns copies away, and only it knows which. It forgets that when it restarts.
+/// A node turns copies away while it doubts their sender, which is common in a rolling restart. No journal names
+/// those keys, and its own log of them ends with its process.
 #[test]
-#[ignore = "full suite"]
-fn a_warm_restart_gets_the_writes_that_the_node_turned_away_while_it_stopped() {
-    for seed in 0..4 {
-        let mut world = calm_world(seed, &Plan { copies: 3, ..THREE });
-        let mut clients: Vec<Client> = (0..16).map(|number| Client::new(number % 2 * 2)).collect();
-        let mut written = 0;
-        world.stop(1);
-        while world.nodes[1].up.is_some() || clients.iter().any(Client::is_busy) {
-            for client in &mut clients {
-                if client.is_busy() {
-                    client.poll(&world);
-                } else if world.nodes[1].up.is_some() {
-                    client.begin(&mut world, &format!("ms key-{written} 1\r\nx\r\n"));
-                    written += 1;
-                }
-            }
-            world.step();
-        }
-        world.start_warm(1);
-        wait_until_settled(&mut world, seed, "after the restart");
-        let items = world.nodes[1].up.as_ref().unwrap().parts.store.stats().items;
-        assert_eq!(items, written, "seed {seed}");
+fn a_warm_restart_gets_the_recent_writes_that_the_node_has_turned_away() {
+    let mut world = calm_world(8, &THREE);
+    let key = key_owned_by(&world, 0, 1);
+    ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 1\r\nx\r\n"));
+    let parts = |world: &World| Arc::clone(&world.nodes[1].up.as_ref().unwrap().parts);
+    let hash = parts(&world).view.reader().view().hash(key.as_bytes());
+    let store = Arc::clone(&parts(&world).store);
+    let version =
+        store.replica().find(hash, parts(&world).clock.now(), |_, item| item.meta().version);
+    assert!(store.replica().discard(hash, version.unwrap()));
+    world.stop_warm(1);
+    wait_until(&mut world, "the stop", |world| world.nodes[1].up.is_none());
+    world.start_warm(1);
+    wait_until_settled(&mut world, 8, "after the restart");
+    assert_eq!(parts(&world).store.stats().items, 1);
+}
+
+#[test]
+fn a_watcher_that_keeps_stalling_does_not_delay_the_failover_of_others() {
+    let mut world = calm_world(9, &THREE);
+    for _ in 0..2 {
+        world.stall(2, 1000);
+        advance(&mut world, 2000);
+        wait_until_settled(&mut world, 9, "after a stall");
     }
+    assert!(failover_times(&world)[2] > Duration::from_secs(2));
+    world.stall(1, 1000);
+    advance(&mut world, FAILOVER_MS_MAX);
+    assert!(!is_live(&world, 1));
+}
+
+/// As at the end of a broken link, node 0 doesn't see the connections close.
+#[test]
+fn a_node_that_has_missed_an_exit_does_not_wait_for_the_peer_lease() {
+    let mut world = calm_world(10, &THREE);
+    let key = key_owned_by(&world, 1, 0);
+    world.cut(0, 1);
+    world.kill(1);
+    let (answer, took_ms) = timed(&mut world, 0, &format!("set {key} 0 0 1\r\nx\r\n"));
+    assert!(answer == "STORED\r\n" && took_ms <= FAILOVER_MS_MAX, "{answer} after {took_ms} ms");
 }

@@ -30,7 +30,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_wire::{FencingMessage, NodeGeneration};
 use std::time::Duration;
-use watcher::LeaseWatcher;
+use watcher::{LeaseWatcher, Presence};
 
 /// The two nodes that may fence a third. A watcher that restarts is another one, so it has nothing to remember.
 pub(crate) type WatcherPair = [NodeGeneration; 2];
@@ -41,6 +41,9 @@ pub(crate) trait FencingFacts {
 
     /// The generation of another node, unless it is down.
     fn live_generation(&self, node: NodeId) -> Option<u64>;
+
+    /// The generation of another node, even if it is down.
+    fn generation(&self, node: NodeId) -> Option<u64>;
 
     fn live_peers(&self) -> Vec<NodeId>;
 
@@ -93,7 +96,11 @@ impl Fencing {
         out: &mut FencingOutput,
     ) {
         self.lease.advance(facts, now, out);
-        self.watcher.advance(facts, now < self.lease.until(), now, out);
+        self.watcher.advance(facts, self.presence(now), now, out);
+    }
+
+    fn presence(&self, now: Timestamp) -> Presence {
+        Presence { asked: now, has_lease: now < self.lease.until(), term: self.lease.term() }
     }
 
     /// `now` must not be from before the message arrived.
@@ -108,17 +115,19 @@ impl Fencing {
         let Some(generation) = facts.live_generation(from) else { return };
         match message {
             FencingMessage::Renew(renewal) if renewal.generation == generation => {
-                // A watcher that is slow itself gives others as much time as it needs.
-                self.watcher.handle_renewal(from, renewal, self.lease.term(), facts, now, out);
+                self.watcher.handle_renewal(from, renewal, facts, now, out);
             }
             FencingMessage::Renew(_) => {}
             FencingMessage::Renewed(answer) => self.lease.handle_answer(from, answer, now),
             FencingMessage::RollCall { asked_ms } => {
-                let has_lease = now < self.lease.until();
-                out.messages.push((from, FencingMessage::Present { asked_ms, has_lease }));
+                let Presence { has_lease, term, .. } = self.presence(now);
+                let term_ms = term.as_millis() as u32;
+                out.messages.push((from, FencingMessage::Present { asked_ms, has_lease, term_ms }));
             }
-            FencingMessage::Present { asked_ms, has_lease } => {
-                self.watcher.handle_presence(from, Timestamp::from_unix_ms(asked_ms), has_lease);
+            FencingMessage::Present { asked_ms, has_lease, term_ms } => {
+                let asked = Timestamp::from_unix_ms(asked_ms);
+                let term = Duration::from_millis(term_ms.into());
+                self.watcher.handle_presence(from, Presence { asked, has_lease, term });
             }
             FencingMessage::Promise { lease, watcher_generation } => {
                 if watcher_generation == facts.me().generation {

@@ -47,6 +47,10 @@ impl FencingFacts for Facts {
         self.live.get(&node).copied()
     }
 
+    fn generation(&self, node: NodeId) -> Option<u64> {
+        self.live_generation(node)
+    }
+
     fn live_peers(&self) -> Vec<NodeId> {
         self.live.keys().copied().collect()
     }

@@ -4,7 +4,10 @@
 //! both may be back in a moment. So a watcher holds a roll call first, and only goes on if the nodes that have
 //! answered can do without the silent one. A node without a lease of its own doesn't count. So if A and B wake up
 //! from the same pause, neither can be the reason for fencing the other, and a cluster that is slow everywhere
-//! fences nobody.
+//! fences nobody. If both watchers have been slow themselves, they also give the holder as long as they need.
+//!
+//! A node that is already down is fenced all the same. Not every node may have seen its process exit, and those
+//! that only hear of it from gossip would have to wait for its peer leases.
 
 use super::{FencingFacts, FencingOutput};
 use ringcached_protocol::item::Timestamp;
@@ -29,8 +32,16 @@ pub(super) struct LeaseWatcher {
     term_max: Duration,
     /// Every node that has named a version, whether this one watches it or not.
     holders: BTreeMap<NodeId, WatchedNode>,
-    /// The last roll call that each node has answered, and whether it had a lease then.
-    presence: BTreeMap<NodeId, (Timestamp, bool)>,
+    /// Each node's answer to the last roll call that it has answered.
+    presence: BTreeMap<NodeId, Presence>,
+}
+
+/// How a node was doing at a roll call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Presence {
+    pub(super) asked: Timestamp,
+    pub(super) has_lease: bool,
+    pub(super) term: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +62,7 @@ struct WatchedNode {
 struct Countdown {
     /// The other watcher.
     partner: NodeGeneration,
+    renewed_at: Timestamp,
     roll_call: Duration,
     called_at: Option<Timestamp>,
     due: Timestamp,
@@ -94,12 +106,10 @@ impl LeaseWatcher {
         Some(known)
     }
 
-    /// The holder is not fenced for at least `term_min`, whatever it has asked for.
     pub(super) fn handle_renewal(
         &mut self,
         from: NodeId,
         renewal: LeaseRenewal,
-        term_min: Duration,
         facts: &impl FencingFacts,
         now: Timestamp,
         out: &mut FencingOutput,
@@ -114,12 +124,13 @@ impl LeaseWatcher {
         let is_granted = holder.promised.is_none_or(|promised| promised < oldest_open);
         let watchers = renewal.watchers.map(|watchers| watchers.map(NodeGeneration::from));
         if let Some(watchers) = watchers.filter(|watchers| watchers.contains(&me)) {
-            let term = Duration::from_millis(term_ms.into()).max(term_min);
+            let term = Duration::from_millis(term_ms.into());
             let roll_call = term / ROLL_CALL_PARTS;
             let until = now + term + term / DRIFT_PARTS + ROUNDING;
             holder.granted_until = holder.granted_until.max(until);
             holder.countdown = is_granted.then(|| Countdown {
                 partner: if watchers[0] == me { watchers[1] } else { watchers[0] },
+                renewed_at: now,
                 roll_call,
                 called_at: None,
                 due: holder.granted_until - roll_call,
@@ -130,9 +141,9 @@ impl LeaseWatcher {
         out.messages.push((from, FencingMessage::Renewed(answer)));
     }
 
-    pub(super) fn handle_presence(&mut self, from: NodeId, asked: Timestamp, has_lease: bool) {
+    pub(super) fn handle_presence(&mut self, from: NodeId, presence: Presence) {
         let known = self.presence.entry(from).or_default();
-        *known = (asked, has_lease).max(*known);
+        *known = presence.max(*known);
     }
 
     /// The other watcher has held the roll call, so this one only has to wait for its own lease.
@@ -144,7 +155,7 @@ impl LeaseWatcher {
         out: &mut FencingOutput,
     ) {
         let node = NodeGeneration::from(lease.holder);
-        if facts.live_generation(node.node) != Some(node.generation) {
+        if facts.generation(node.node) != Some(node.generation) {
             return;
         }
         let Some(holder) = self.record_of(node, lease.version) else { return };
@@ -157,7 +168,7 @@ impl LeaseWatcher {
     pub(super) fn advance(
         &mut self,
         facts: &impl FencingFacts,
-        has_lease: bool,
+        own: Presence,
         now: Timestamp,
         out: &mut FencingOutput,
     ) {
@@ -168,21 +179,24 @@ impl LeaseWatcher {
             };
             let called_at = countdown.called_at;
             let answer = |node| {
-                let &(asked, has_lease) = self.presence.get(&node)?;
-                (asked >= called_at?).then_some(has_lease)
+                let presence =
+                    if node == facts.me().node { own } else { *self.presence.get(&node)? };
+                (presence.asked >= called_at?).then_some(presence)
             };
-            let is_present =
-                |node| if node == facts.me().node { has_lease } else { answer(node) == Some(true) };
+            let is_present = |node| answer(node).is_some_and(|presence| presence.has_lease);
+            let has_waited = |partner: Presence| {
+                partner.has_lease && now >= countdown.renewed_at + partner.term.min(own.term)
+            };
             // If this node has stalled meanwhile, the holder's answer may be waiting to be read.
             let is_fresh = called_at.is_some() && now < countdown.due + countdown.roll_call;
             if answer(node).is_some()
-                || facts.live_generation(node) != Some(holder.generation)
+                || facts.generation(node) != Some(holder.generation)
                 || now > holder.granted_until + self.term_max
             {
                 holder.countdown = None;
             } else if is_fresh
                 && now >= holder.granted_until
-                && is_present(countdown.partner.node)
+                && answer(countdown.partner.node).is_some_and(has_waited)
                 && facts.can_spare(node, &is_present)
             {
                 holder.promise(node, facts, out);
