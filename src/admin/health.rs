@@ -42,9 +42,9 @@ pub(super) struct NotReadyReason {
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(super) struct SafeToStop {
-    /// Whether no key would lose its last copy, in the namespaces that ask for all copies.
+    /// Whether the cluster would stay connected, and no key lose its last copy in the namespaces that ask for all copies.
     safe: bool,
-    /// The reasons if one would: `owners_change`, `no_other_owner` or `other_owners_behind`.
+    /// The reasons if it is not safe: `owners_change`, `no_other_owner`, `other_owners_behind` or `only_relay`.
     reasons: Vec<&'static str>,
     /// What the other namespaces would lose, one sentence each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -105,11 +105,13 @@ fn reason(not_ready: NotReady) -> NotReadyReason {
 pub(super) async fn safe_to_stop(State(state): State<AdminState>) -> Response {
     let risk = state.status.stop_risk();
     let StopRisk { impact: parting, items, owners_change } = risk;
-    let safe = risk.is_safe();
+    let is_only_relay = state.status.is_only_relay();
+    let safe = risk.is_safe() && !is_only_relay;
     let reasons = [
         (owners_change, "owners_change"),
         (parting.alone > 0, "no_other_owner"),
         (parting.behind > 0, "other_owners_behind"),
+        (is_only_relay, "only_relay"),
     ];
     let reasons = reasons.into_iter().filter(|&(applies, _)| applies && !safe);
     let body = SafeToStop {

@@ -20,7 +20,9 @@ pub struct AddressBook(Arc<Mutex<BTreeMap<SocketAddr, KnownLane>>>);
 struct KnownLane {
     node: NodeId,
     purpose: LinkPurpose,
+    /// When this node last reached it through a third, and when it last passed on another node's packet to it.
     relayed_at: Option<Instant>,
+    passed_on_at: Option<Instant>,
 }
 
 impl AddressBook {
@@ -30,6 +32,19 @@ impl AddressBook {
         let is_relayed =
             |lane: &&KnownLane| lane.relayed_at.is_some_and(|at| now < at + DETOUR_MEMORY);
         self.0.locked().values().filter(is_relayed).map(|lane| lane.node).collect()
+    }
+
+    /// Whether two nodes reach each other through this one, and there is no other that could take its place.
+    #[must_use]
+    pub fn is_only_relay(&self, now: Instant) -> bool {
+        let lanes = self.0.locked();
+        let nodes: BTreeSet<NodeId> = lanes.values().map(|lane| lane.node).collect();
+        let mut passed_on = lanes.values().filter_map(|lane| lane.passed_on_at);
+        nodes.len() == 2 && passed_on.any(|at| now < at + DETOUR_MEMORY)
+    }
+
+    pub(crate) fn record_passed_on(&self, address: SocketAddr, now: Instant) {
+        self.0.locked().entry(address).and_modify(|lane| lane.passed_on_at = Some(now));
     }
 
     pub(crate) fn record_detour(&self, address: SocketAddr, now: Instant) {
@@ -45,7 +60,7 @@ impl AddressBook {
     ) {
         let mut lanes = self.0.locked();
         lanes.retain(|_, lane| (lane.node, lane.purpose) != (node, purpose));
-        let lane = KnownLane { node, purpose, relayed_at: None };
+        let lane = KnownLane { node, purpose, relayed_at: None, passed_on_at: None };
         lanes.extend(addresses.into_iter().map(|address| (canonical(address), lane)));
     }
 

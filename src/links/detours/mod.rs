@@ -28,6 +28,10 @@ const CODEC: Configuration<LittleEndian, Fixint, Limit<{ 64 << 10 }>> =
 /// QUIC fills packets up to what the path carries, which leaves no space for a wrapper. So any that is longer than
 /// this goes in two halves. Every path carries 1,200 bytes.
 const WHOLE_BYTES_MAX: usize = 1100;
+/// A probe is padded to the size that QUIC needs every path to carry.
+const PROBE_BYTES: usize = 1200;
+/// IPv4 gets smaller packets through any path.
+const LARGE_BYTES_MIN: usize = 512;
 /// How many new relays a round of probes tries. One of them may be down.
 const RELAYS_PER_ROUND: usize = 2;
 
@@ -108,7 +112,11 @@ impl Detours {
             None => self.route(to),
         };
         let Some(route) = route else { return false };
-        let round = route.record_sent(&now);
+        let mut packets = packets.peekable();
+        let mut round = route.record_sent(&now);
+        if round.is_none() && packets.peek().is_some_and(|first| first.len() >= LARGE_BYTES_MIN) {
+            round = route.record_large(&now);
+        }
         let via = route.via();
         if let Some(round) = round {
             if via.is_some() {
@@ -138,7 +146,12 @@ impl Detours {
         };
         match hop {
             Hop::Direct => self.receive(from, None, wrapped, now),
+            // A relay must not send more than it gets.
+            _ if matches!(wrapped, Wrapped::Ping { .. }) && datagram.len() < PROBE_BYTES => {}
             Hop::ToRelay(to) if self.book.contains(from) && self.book.contains(to) => {
+                if !matches!(wrapped, Wrapped::Ping { .. } | Wrapped::Pong { .. }) {
+                    self.book.record_passed_on(to, now);
+                }
                 self.emit(to, Hop::FromRelay(from), wrapped);
             }
             Hop::FromRelay(origin) if self.book.contains(from) && self.route(origin).is_some() => {
@@ -253,6 +266,9 @@ impl Detours {
         let mut datagram = MAGIC.to_vec();
         bincode::encode_into_std_write((hop, wrapped), &mut datagram, CODEC)
             .expect("a vector takes all bytes");
+        if matches!(wrapped, Wrapped::Ping { .. }) {
+            datagram.resize(PROBE_BYTES, 0);
+        }
         self.outgoing.push((to, datagram));
     }
 }

@@ -5,6 +5,9 @@
 //! row and the present one not at all. A peer that is slow or dead answers on all paths or on none, and keeps its
 //! route.
 //!
+//! A path that only drops large packets is never silent. So probes are as large as QUIC needs, and a route that
+//! carries large packets sends one every second.
+//!
 //! No timer is needed, because QUIC keeps sending until its packets are acknowledged. So a route costs nothing
 //! while it is idle.
 
@@ -28,6 +31,11 @@ const RETURN_PERIOD: Duration = Duration::from_millis(250);
 /// It is used again once it has answered so many probes in a row. So a link that flaps stays on its detour.
 const RETURN_ANSWERS: u32 = 12;
 
+/// How often the direct path is checked while it carries large packets.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// The clock is only read for one of this many large transmits.
+const TRANSMITS_PER_CHECK: u32 = 8;
+
 /// The path to one lane of another node.
 #[derive(Debug, Default)]
 pub(super) struct PeerRoute {
@@ -38,6 +46,7 @@ pub(super) struct PeerRoute {
     silent_since: Option<Instant>,
     /// A timeout above the shortest one, and when it was set.
     raised_timeout: Option<(Duration, Instant)>,
+    large_transmits: u32,
     last_round: u32,
     probed_at: Option<Instant>,
     search: Option<PathSearch>,
@@ -92,6 +101,21 @@ impl PeerRoute {
         } else {
             None
         }
+    }
+
+    /// Call it for a transmit with large packets, unless [`Self::record_sent`] has asked for probes.
+    #[inline]
+    pub(super) fn record_large(&mut self, now: impl FnOnce() -> Instant) -> Option<ProbeRound> {
+        self.large_transmits = self.large_transmits.wrapping_add(1);
+        if self.via.is_some() || !self.large_transmits.is_multiple_of(TRANSMITS_PER_CHECK) {
+            return None;
+        }
+        let now = now();
+        let is_unanswered = self.search.is_some();
+        let pause = if is_unanswered { self.timeout(now) } else { CHECK_PERIOD };
+        // Relays are only asked once the direct path has failed to answer.
+        self.has_paused(pause, now)
+            .then(|| ProbeRound { tries_new_relays: is_unanswered, ..self.search(false, now) })
     }
 
     /// Handles the news that the peer hears nothing from this end.

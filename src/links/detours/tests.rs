@@ -21,6 +21,8 @@ struct TestNetwork {
     now: Instant,
     elapsed_ms: u64,
     cuts: BTreeSet<(usize, usize)>,
+    /// These only drop packets of over 1,000 bytes.
+    black_holes: BTreeSet<(usize, usize)>,
     frozen: BTreeSet<usize>,
     in_flight: Vec<(usize, usize, Vec<u8>)>,
     /// When each of the two last got a packet of the other.
@@ -42,6 +44,7 @@ impl TestNetwork {
             now: Instant::now(),
             elapsed_ms: 0,
             cuts: BTreeSet::new(),
+            black_holes: BTreeSet::new(),
             frozen: BTreeSet::new(),
             in_flight: Vec::new(),
             heard_ms: [0; 2],
@@ -83,6 +86,9 @@ impl TestNetwork {
         if self.frozen.contains(&to) {
             self.in_flight.push((from, to, datagram));
         } else if self.cuts.contains(&(from, to)) {
+        } else if datagram.len() > 1000 && self.black_holes.contains(&(from, to)) {
+            // Acknowledgements still arrive.
+            lane.record_received(address(from));
         } else if is_wrapped(&datagram) {
             lane.handle_datagram(address(from), &datagram, self.now);
             if let Some(unwrapped) = lane.take_unwrapped() {
@@ -105,10 +111,35 @@ impl TestNetwork {
 }
 
 #[test]
-fn a_healthy_link_costs_no_packet() {
+fn a_busy_link_costs_each_end_one_probe_and_its_answer_a_second() {
     let mut network = TestNetwork::new();
     network.run(5000);
-    assert_eq!(network.wrapped_count, 0);
+    assert_eq!(network.wrapped_count, 5 * 4);
+}
+
+#[test]
+fn a_link_that_only_drops_large_packets_is_bypassed() {
+    let mut network = TestNetwork::new();
+    network.run(100);
+    network.black_holes.insert((0, 1));
+    for _ in 0..10 {
+        network.run(1200);
+        assert!(network.is_connected());
+    }
+}
+
+#[test]
+fn a_relay_knows_if_no_other_could_take_its_place() {
+    let mut network = TestNetwork::new();
+    network.cuts.insert((0, 1));
+    network.run(200);
+    let book = network.lanes[network.relays()[0].unwrap()].book.clone();
+    assert!(!book.is_only_relay(network.now));
+    (2..5).for_each(|node| book.forget(NodeId(node)));
+    assert!(book.is_only_relay(network.now));
+    network.cuts.clear();
+    network.run(7000);
+    assert!(!book.is_only_relay(network.now));
 }
 
 #[test]

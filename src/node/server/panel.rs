@@ -11,6 +11,7 @@ use ringcached_control::{
     ClusterOptions, Departures, DrainHandle, DrainOutcome, HandOverScope, NodeConfiguration,
     RiskAssessor, StopRisk,
 };
+use ringcached_links::AddressBook;
 use ringcached_namespace::Copies;
 use ringcached_replication::{
     Authority, ClusterClock, MemoryLimit, Namespaces, Repairs, Transfers,
@@ -23,7 +24,7 @@ use ringcached_sync::Locked;
 use ringcached_telemetry::{Clock, Heartbeats, RequestStats, Threads, Verbosity};
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tracing::info;
 
 /// The interface of a node for operators: its status, and requests to drain it or to pause
@@ -41,6 +42,7 @@ pub struct NodeStatus {
     authority: Arc<Authority>,
     drain: DrainHandle,
     risks: RiskAssessor,
+    addresses: AddressBook,
     departures: Arc<Mutex<Departures>>,
     repairs: Arc<Repairs>,
     configuration: Arc<NodeConfiguration>,
@@ -110,6 +112,7 @@ impl NodeStatus {
             authority: Arc::clone(&parts.authority),
             drain: node.control.drain.clone(),
             risks: node.control.risks.clone(),
+            addresses: node.control.addresses.clone(),
             departures: Arc::clone(&node.control.departures),
             repairs: Arc::clone(&parts.repairs),
             configuration: Arc::clone(&node.control.configuration),
@@ -193,6 +196,12 @@ impl NodeStatus {
     #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
         self.risks.stop_risk()
+    }
+
+    /// Whether a stop would split the cluster, because the other nodes only reach each other through this one.
+    #[must_use]
+    pub fn is_only_relay(&self) -> bool {
+        self.addresses.is_only_relay(Instant::now())
     }
 
     /// The names of the live nodes that this one could not talk to if it had these secrets.
