@@ -48,14 +48,16 @@ impl NodeLog {
 
     /// Logs this node's state if it has changed.
     pub(super) fn log_own_state(&mut self, info: &NodeInfo) {
-        let is_back = self.logged.contains_key(&info.node);
+        let before = self.logged.get(&info.node).map(|logged| logged.state);
         if !self.is_new_state(info) {
             return;
         }
         match info.state {
             // The lines about its fitness say why it has stepped down.
             NodeState::Joining if info.fitness.impairment().is_some() => {}
-            NodeState::Joining if is_back => warn!(
+            // It steps down first, and gets its new generation a moment later.
+            NodeState::Joining if before == Some(NodeState::Joining) => {}
+            NodeState::Joining if before.is_some() => warn!(
                 "this node was out of contact: it stalled or was cut off. It will serve again once \
                  it has caught up"
             ),
