@@ -62,6 +62,10 @@ impl Part {
         Self { node, scope, outcome: TransferOutcome::Done, postponed, left_over: Vec::new() }
     }
 
+    pub(super) fn fills_gaps(&self) -> bool {
+        self.scope.gaps.is_some()
+    }
+
     pub(super) fn is_periodic(&self) -> bool {
         self.scope.reason == SyncReason::Periodic
     }

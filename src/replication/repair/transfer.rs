@@ -8,7 +8,7 @@
 //! Bulk data would delay the requests on a shared link. So syncs use a link of their own if the
 //! other node has an address for it.
 
-use super::pass::Pass;
+use super::pass::{Part, Pass};
 use super::transfer_rate::TransferRate;
 use crate::authority::Authority;
 use crate::repair::Repairs;
@@ -242,6 +242,9 @@ impl SlotTransfer {
             } else {
                 NextStep::WhenWoken
             };
+        }
+        if pass.parts().any(Part::fills_gaps) {
+            self.rate.hasten_return(took);
         }
         let wait = self.rate.wait(at);
         if !wait.is_zero() {

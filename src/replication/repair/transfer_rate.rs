@@ -14,6 +14,11 @@ const SLOT_TRANSFER_BYTES_PER_S_INITIAL: u64 = 8 << 20;
 /// too: a hundred gigabytes in a day.
 const SLOT_TRANSFER_BYTES_PER_S_MIN: u64 = 1 << 20;
 
+/// For this long, the gaps of a node that returns are filled at no less than this rate. It only gets the copies that it
+/// would have had anyway, and until it serves, no other owner of its keys can be fenced.
+const RETURN_TIME: Duration = Duration::from_secs(2);
+const RETURN_BYTES_PER_S_MIN: u64 = 32 << 20;
+
 /// Maximum bytes per second of slot transfers.
 const SLOT_TRANSFER_BYTES_PER_S_MAX: u64 = 2 << 30;
 
@@ -123,6 +128,13 @@ impl TransferRate {
         });
     }
 
+    /// Call it after [`Self::adapt`] for each transfer that fills gaps, with the time that it has taken so far.
+    pub(crate) fn hasten_return(&mut self, took: Duration) {
+        if self.limit == TransferLimit::Auto && took < RETURN_TIME {
+            self.set(self.bytes_per_s.max(RETURN_BYTES_PER_S_MIN));
+        }
+    }
+
     /// Adapts the usual waiting time during a long transfer: clients may become faster, or may be
     /// slow even though almost nothing is transferred.
     fn update_slow_us(&mut self, wait_times: &WaitTimes, at: Duration, counts: &WaitHistogram) {
@@ -204,6 +216,20 @@ mod tests {
         record(&wait_times, slow, 4000);
         rate.adapt(&wait_times, ms(1000 + SLOT_TRANSFER_ADJUST_MS));
         (before, rate.bytes_per_s)
+    }
+
+    #[test]
+    fn only_the_start_of_a_return_is_hastened_and_never_beyond_a_configured_limit() {
+        let cases = [
+            (TransferLimit::Auto, 1999, RETURN_BYTES_PER_S_MIN),
+            (TransferLimit::Auto, 2000, SLOT_TRANSFER_BYTES_PER_S_INITIAL),
+            (TransferLimit::BytesPerS(1000), 0, 1000),
+        ];
+        for (limit, took_ms, expected) in cases {
+            let mut rate = TransferRate::new(limit);
+            rate.hasten_return(ms(took_ms));
+            assert_eq!(rate.bytes_per_s(), Some(expected));
+        }
     }
 
     #[test]
