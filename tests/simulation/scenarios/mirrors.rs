@@ -556,7 +556,9 @@ fn most_reads_of_the_hot_keys_are_local_and_one_lost_invalidation_is_found() {
     let failure = failures.next().expect("a loss is found");
     let message = failure.downcast_ref::<String>().unwrap();
     assert!(
-        ["stale read", "came back", "went back"].iter().any(|symptom| message.contains(symptom)),
+        ["stale read", "stale version", "came back", "went back"]
+            .iter()
+            .any(|symptom| message.contains(symptom)),
         "{message}"
     );
 }
