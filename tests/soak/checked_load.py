@@ -97,6 +97,15 @@ class CheckedLoad:
                 faults += self._verify(client, numbers)
         return faults
 
+    def count_lost(self):
+        """Reads every key, and counts the misses. A write that fails removes its key, so that doesn't count."""
+        lost = 0
+        with Client(self._addresses[0], REQUEST_TIMEOUT_S) as client:
+            for numbers in self._batches(KEYS_PER_VERIFY):
+                settled = [n for n in numbers if self._acknowledged[n] == self._attempted[n]]
+                lost += len(settled) - len(client.get_many(map(key, settled)))
+        return lost
+
     def _batches(self, size):
         numbers = range(len(self._attempted))
         return [numbers[first : first + size] for first in numbers[::size]]
