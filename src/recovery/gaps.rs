@@ -107,18 +107,22 @@ mod tests {
         Timestamp::from_unix_ms(second * 1000)
     }
 
+    fn keys_since(gaps: &KeyGaps, time: Timestamp, had_caught_up: bool) -> Option<Vec<u32>> {
+        Some(gaps.since(time, had_caught_up)?.keys)
+    }
+
     #[test]
     fn the_log_only_answers_for_the_time_that_it_covers() {
         let gaps = KeyGaps::default();
         gaps.add_unknown(at(10));
         gaps.add_keys(&[1, 2], at(20));
         gaps.add_keys(&[3], at(30));
-        assert_eq!(gaps.keys_since(at(10), true), None);
-        assert_eq!(gaps.keys_since(at(11), true), Some(vec![1, 2, 3]));
-        assert_eq!(gaps.keys_since(at(21), true), Some(vec![3]));
+        assert_eq!(keys_since(&gaps, at(10), true), None);
+        assert_eq!(keys_since(&gaps, at(11), true), Some(vec![1, 2, 3]));
+        assert_eq!(keys_since(&gaps, at(21), true), Some(vec![3]));
         gaps.trim(at(31) + RETENTION);
-        assert_eq!(gaps.keys_since(at(30), true), None);
-        assert_eq!(gaps.keys_since(at(32), true), Some(vec![]));
+        assert_eq!(keys_since(&gaps, at(30), true), None);
+        assert_eq!(keys_since(&gaps, at(32), true), Some(vec![]));
     }
 
     #[test]
@@ -134,8 +138,9 @@ mod tests {
     fn the_time_before_a_restart_counts_only_if_the_node_had_caught_up() {
         let gaps = KeyGaps::default();
         gaps.mark_restart(at(20));
-        assert_eq!(gaps.keys_since(at(10), false), None);
-        assert_eq!(gaps.keys_since(at(10), true), Some(vec![]));
-        assert_eq!(gaps.keys_since(at(21), false), Some(vec![]));
+        assert_eq!(keys_since(&gaps, at(10), false), None);
+        assert_eq!(keys_since(&gaps, at(10), true), Some(vec![]));
+        assert_eq!(keys_since(&gaps, at(21), false), Some(vec![]));
+        assert_eq!([10, 21].map(|s| gaps.since(at(s), true).unwrap().has_restarted), [true, false]);
     }
 }
