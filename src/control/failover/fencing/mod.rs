@@ -30,7 +30,7 @@ use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use ringcached_wire::{FencingMessage, NodeGeneration};
 use std::time::Duration;
-use watcher::{LeaseWatcher, Presence};
+use watcher::{Attendance, LeaseWatcher};
 
 /// The two nodes that may fence a third. A watcher that restarts is another one, so it has nothing to remember.
 pub(crate) type WatcherPair = [NodeGeneration; 2];
@@ -99,8 +99,8 @@ impl Fencing {
         self.watcher.advance(facts, self.presence(now), now, out);
     }
 
-    fn presence(&self, now: Timestamp) -> Presence {
-        Presence { asked: now, has_lease: now < self.lease.until(), term: self.lease.term() }
+    fn presence(&self, now: Timestamp) -> Attendance {
+        Attendance { asked: now, has_lease: now < self.lease.until(), term: self.lease.term() }
     }
 
     /// `now` must not be from before the message arrived.
@@ -120,14 +120,14 @@ impl Fencing {
             FencingMessage::Renew(_) => {}
             FencingMessage::Renewed(answer) => self.lease.handle_answer(from, answer, now),
             FencingMessage::RollCall { asked_ms } => {
-                let Presence { has_lease, term, .. } = self.presence(now);
+                let Attendance { has_lease, term, .. } = self.presence(now);
                 let term_ms = term.as_millis() as u32;
                 out.messages.push((from, FencingMessage::Present { asked_ms, has_lease, term_ms }));
             }
             FencingMessage::Present { asked_ms, has_lease, term_ms } => {
                 let asked = Timestamp::from_unix_ms(asked_ms);
                 let term = Duration::from_millis(term_ms.into());
-                self.watcher.handle_presence(from, Presence { asked, has_lease, term });
+                self.watcher.handle_presence(from, Attendance { asked, has_lease, term });
             }
             FencingMessage::Promise { lease, watcher_generation } => {
                 if watcher_generation == facts.me().generation {

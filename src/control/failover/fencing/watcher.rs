@@ -33,12 +33,12 @@ pub(super) struct LeaseWatcher {
     /// Every node that has named a version, whether this one watches it or not.
     holders: BTreeMap<NodeId, WatchedNode>,
     /// Each node's answer to the last roll call that it has answered.
-    presence: BTreeMap<NodeId, Presence>,
+    presence: BTreeMap<NodeId, Attendance>,
 }
 
 /// How a node was doing at a roll call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Presence {
+pub(super) struct Attendance {
     pub(super) asked: Timestamp,
     pub(super) has_lease: bool,
     pub(super) term: Duration,
@@ -141,7 +141,7 @@ impl LeaseWatcher {
         out.messages.push((from, FencingMessage::Renewed(answer)));
     }
 
-    pub(super) fn handle_presence(&mut self, from: NodeId, presence: Presence) {
+    pub(super) fn handle_presence(&mut self, from: NodeId, presence: Attendance) {
         let known = self.presence.entry(from).or_default();
         *known = presence.max(*known);
     }
@@ -168,7 +168,7 @@ impl LeaseWatcher {
     pub(super) fn advance(
         &mut self,
         facts: &impl FencingFacts,
-        own: Presence,
+        own: Attendance,
         now: Timestamp,
         out: &mut FencingOutput,
     ) {
@@ -184,7 +184,7 @@ impl LeaseWatcher {
                 (presence.asked >= called_at?).then_some(presence)
             };
             let is_present = |node| answer(node).is_some_and(|presence| presence.has_lease);
-            let has_waited = |partner: Presence| {
+            let has_waited = |partner: Attendance| {
                 partner.has_lease && now >= countdown.renewed_at + partner.term.min(own.term)
             };
             // If this node has stalled meanwhile, the holder's answer may be waiting to be read.
