@@ -158,10 +158,6 @@ impl Epochs {
 
     /// What has to be saved with the items, hidden ones included. It closes this node's epoch and those
     /// that it is the witness of, so the node must not take any more keys for their journals.
-    ///
-    /// It leaves out the open epoch of a writer that is on its own, which need not have told this node of it. If that
-    /// writer survives, it brings the record itself. If it dies in a minority, its writes die with it, and the record
-    /// would only make the majority drop its items.
     #[must_use]
     pub fn save(&self) -> EpochReport {
         let mut closed = self.clone();
@@ -177,15 +173,10 @@ impl Epochs {
         let mut saved = closed.draft();
         saved.history.awaited_peers = Some(closed.peers);
         saved.progress = closed.log.progress().collect();
-        let is_lone = |Epoch { state, terms, .. }: &Epoch| {
-            let lacks_witness = terms.witness.is_none() && !terms.journaled.is_empty();
-            *state == EpochState::Open && lacks_witness && terms.present.is_empty()
-        };
         saved.epochs = saved
             .progress
             .keys()
             .flat_map(|&process| closed.log.after(process, 0))
-            .filter(|epoch| !is_lone(epoch))
             .cloned()
             .collect();
         saved
