@@ -151,6 +151,20 @@ impl<W> Recovery<W> {
         wants_sync.then_some(RecoveryCommand::Resync(node)).into_iter().collect()
     }
 
+    /// The records for a warm file.
+    ///
+    /// Suppose that A and B are cut off from the rest, and both stop. A may still hear that B has gone on alone. If B
+    /// then comes back empty, its writes have died with it, and that record would only make the majority drop its
+    /// items in B's slots. B need not have told A, and brings the record itself if it keeps its memory.
+    #[must_use]
+    pub fn save_epochs(&self) -> EpochReport {
+        let mut saved = self.epochs.save();
+        if self.outage.is_some() {
+            saved.epochs.retain(|epoch| !epoch.is_open_and_lone());
+        }
+        saved
+    }
+
     /// Adds keys to another node's journal, as its witness. Returns false if that takes a new epoch.
     pub fn witness(&mut self, epoch: EpochId, witness: ProcessId, keys: &[KeyHash]) -> bool {
         self.epochs.witness(epoch, witness, keys)

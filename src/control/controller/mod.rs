@@ -794,7 +794,7 @@ impl Controller {
     /// The epochs for a warm file.
     #[must_use]
     pub fn save_epochs(&self) -> EpochReport {
-        self.reconciler.state().recovery.epochs().save()
+        self.reconciler.state().recovery.save_epochs()
     }
 
     /// Hands the keys that are still to be removed, here or in remotes, over to other nodes, after

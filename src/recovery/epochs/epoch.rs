@@ -61,6 +61,12 @@ pub enum EpochState {
 }
 
 impl Epoch {
+    /// Whether its writer has no other node that gets its writes, or that has to have this record.
+    pub(crate) fn is_open_and_lone(&self) -> bool {
+        let lacks_witness = self.terms.witness.is_none() && !self.terms.journaled.is_empty();
+        self.state == EpochState::Open && lacks_witness && self.terms.present.is_empty()
+    }
+
     /// Whether a store with these processes may lack writes of the epoch.
     pub(super) fn was_missed_by(&self, processes: &[ProcessId]) -> bool {
         let was_there = |process: &ProcessId| {

@@ -120,13 +120,12 @@ fn a_warm_restart_in_a_minority_loses_nothing() {
 #[test]
 #[ignore = "full suite"]
 fn a_warm_and_a_cold_restart_as_a_partition_begins_spare_the_majority() {
-    let mut events = warm_restart_in_a_minority();
-    events.push(Event {
-        at_ms: 12_711,
-        for_ms: 15_978,
-        what: What::Outage(1, Outage::ColdRestart),
-    });
-    assert_eq!(play(&Schedule { events, ..Schedule::random(750) }), [].into());
+    // Which of the two nodes ends first depends on the moment.
+    for at_ms in [11_000, 12_000, 12_500, 12_711] {
+        let mut events = warm_restart_in_a_minority();
+        events.push(Event { at_ms, for_ms: 15_978, what: What::Outage(1, Outage::ColdRestart) });
+        assert_eq!(play(&Schedule { events, ..Schedule::random(750) }), [].into(), "{at_ms}");
+    }
 }
 
 /// Node 2 changes a key without node 6. After the heal, node 1 gets the old value from 6, and syncs 2.
