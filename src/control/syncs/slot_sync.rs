@@ -51,7 +51,7 @@ enum PeriodicCheck {
     DueAt(Timestamp),
     Comparing {
         remaining: Vec<(NodeId, Marks)>,
-        running: Option<(NodeId, DigestComparison)>,
+        running: Option<(NodeId, Box<DigestComparison>)>,
         differing: BTreeMap<NodeId, SyncScope>,
     },
     Listing {
@@ -225,8 +225,8 @@ impl SlotSync {
             }
             PeriodicCheck::Comparing { remaining, running, differing } => {
                 if let Some((node, marks)) = remaining.pop() {
-                    *running =
-                        Some((node, DigestComparison::begin(node, marks, SyncReason::Periodic)));
+                    let comparison = DigestComparison::begin(node, marks, SyncReason::Periodic);
+                    *running = Some((node, Box::new(comparison)));
                 } else {
                     transfers.request_check(std::mem::take(differing));
                     self.check = PeriodicCheck::Listing { since: now };
