@@ -88,7 +88,7 @@ impl CopyBatch {
         self.calls.is_empty() && self.waits.is_empty()
     }
 
-    /// The bytes of all keys and values.
+    /// The bytes of all keys and values, and of the receipts of a slot sync.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -153,6 +153,13 @@ impl CopyBatch {
         content: CopyContent,
     ) {
         self.add_item(to, None, key, item, content);
+    }
+
+    /// Adds the receipt of an item that [has been added](Self::add_transferred) for this node.
+    pub(crate) fn add_transferred_receipt(&mut self, to: NodeId, receipt: EncodedReceipt) {
+        let call = self.call_to(to);
+        self.calls[call].receipts.push(*receipt.bytes());
+        self.bytes += EncodedReceipt::BYTES;
     }
 
     /// Ends the current request. Returns what its reply has to wait for.

@@ -77,7 +77,9 @@ impl CopyReceiver {
         let Ok(receipts) = EncodedReceipt::read_list(message.receipts) else {
             return (CopyOutcome::Refused, Vec::new());
         };
-        receipts.for_each(|receipt| self.worker.receipts().keep(link.node(), receipt));
+        for receipt in receipts {
+            self.worker.receipts().keep(link.node(), message.is_transfer, receipt);
+        }
         let is_trusted = self.trust.admits(link.node(), message.sequence, now);
         let mut executor = Executor::new(&self.worker);
         let mut worst = CopyOutcome::Accepted;

@@ -43,4 +43,8 @@ impl DisputedReceipts {
         }
         self.by_write.get(&id).copied()
     }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = Receipt> {
+        self.by_write.values().copied()
+    }
 }

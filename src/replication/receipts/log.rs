@@ -98,10 +98,16 @@ impl ReceiptLog {
         }
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &EncodedReceipt> {
+        self.queues.iter().flat_map(|(_, queue)| queue).map(|entry| &entry.receipt)
+    }
+
     /// All receipts of a key, in no order.
     pub(super) fn of_key(&self, key: KeyHash) -> Vec<Receipt> {
-        let all = self.queues.iter().flat_map(|(_, queue)| queue).map(|entry| &entry.receipt);
-        all.filter(|receipt| receipt.key() == key).filter_map(EncodedReceipt::decode).collect()
+        self.all()
+            .filter(|receipt| receipt.key() == key)
+            .filter_map(EncodedReceipt::decode)
+            .collect()
     }
 
     /// Shows the receipts of a key that other workers of this node have issued lately, since the last

@@ -8,6 +8,7 @@ mod disputed;
 mod lineage;
 mod log;
 mod retries;
+mod undoable;
 
 use crossbeam_utils::CachePadded;
 use disputed::DisputedReceipts;
@@ -22,6 +23,7 @@ use ringcached_wire::{EncodedReceipt, Receipt, WriteAttempt, WriteTag};
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
+pub(crate) use undoable::UndoableReceipts;
 
 /// The receipts of the latest writes of which this node has got a copy, or that it has executed.
 #[derive(Debug)]
@@ -42,6 +44,10 @@ const SHARDS: usize = 16;
 
 /// The copy of a write that is younger than this may not have left its worker yet.
 const UNSENT_MS: u64 = 100;
+
+/// The source under which the log keeps the receipts of slot syncs. They come in bulk, and must not push out the latest
+/// ones of their sender. If a node had this ID, the two would merely share a queue.
+const SYNCS: NodeId = NodeId(u64::MAX);
 
 /// The receipts that go with one copy.
 pub(crate) type CopiedReceipts = SmallVec<[EncodedReceipt; 1]>;
@@ -164,7 +170,7 @@ impl Receipts {
             (WriteAttempt::Retry { .. }, fate) => decide_retry(op, fate, item.is_some()),
             (WriteAttempt::Undo { .. }, _) => {
                 let has_left = |receipt: Receipt| {
-                    matches!(receipt.outcome, Outcome::Stored | Outcome::Found { won: true, .. })
+                    is_undoable(&receipt)
                         && item.is_some_and(|item| item.version == receipt.version)
                 };
                 if executed.is_some_and(has_left) { Decision::Execute } else { Decision::Spare }
@@ -205,16 +211,31 @@ impl Receipts {
         copied
     }
 
-    /// Keeps a receipt that has come with a copy.
+    /// Keeps a receipt that has come with a copy, or with an item of a slot sync.
     #[inline]
-    pub(crate) fn keep(&self, from: NodeId, receipt: EncodedReceipt) {
-        self.shard(receipt.key()).add(from, 0, receipt);
+    pub(crate) fn keep(&self, from: NodeId, is_transfer: bool, receipt: EncodedReceipt) {
+        self.shard(receipt.key()).add(if is_transfer { SYNCS } else { from }, 0, receipt);
+    }
+
+    /// Takes a snapshot for a slot sync. That takes a few milliseconds, but no lock is held for long.
+    pub(crate) fn undoable(&self) -> UndoableReceipts {
+        let mut all: Vec<Receipt> = self.disputed.locked().all().collect();
+        for shard in &self.shards {
+            let encoded: Vec<EncodedReceipt> = shard.locked().all().copied().collect();
+            all.extend(encoded.iter().filter_map(EncodedReceipt::decode));
+        }
+        UndoableReceipts::new(all)
     }
 
     #[inline]
     fn shard(&self, key: KeyHash) -> MutexGuard<'_, ReceiptLog> {
         self.shards[key.0 as usize % SHARDS].locked()
     }
+}
+
+/// Whether the write has left something that its client holds: an item, or the right to recache one.
+fn is_undoable(receipt: &Receipt) -> bool {
+    matches!(receipt.outcome, Outcome::Stored | Outcome::Found { won: true, .. })
 }
 
 fn decide_retry(op: &Op<'_>, fate: WriteFate, has_item: bool) -> Decision {

@@ -6,6 +6,7 @@
 use super::in_flight::InFlight;
 use super::verdict::listed;
 use crate::copies::batch::{CopyBatch, CopyContent};
+use crate::receipts::UndoableReceipts;
 use crate::repair::Repairs;
 use crate::repair::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::worker::Worker;
@@ -86,6 +87,8 @@ pub(super) struct Pass {
     /// The disk has too many reads to take another one until then.
     disk_busy_until: Option<Timestamp>,
     sent: InFlight,
+    /// Taken when the first item is sent. Later writes bring their receipts with their copies.
+    receipts: Option<UndoableReceipts>,
     /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
     resends_left: usize,
     postponed_until: Option<Timestamp>,
@@ -149,6 +152,7 @@ impl Pass {
             loaded: 0,
             disk_busy_until: None,
             sent: InFlight::default(),
+            receipts: None,
             resends_left: 0,
             postponed_until: None,
             postponements: 0,
@@ -438,28 +442,18 @@ impl Pass {
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }
                 batch.add_transferred(by, key.bytes(), item, content);
-                Ok(content)
+                Ok((content, item.meta().version))
             });
             match added {
-                Some(Ok(CopyContent::Whole)) => repaired += u64::from(part.is_periodic()),
-                Some(Ok(CopyContent::Withheld)) | None => {}
-                Some(Err(Unsent::OnFlash(Some(load)))) => self.loading.push_back((wanted, load)),
-                Some(Err(Unsent::OnFlash(None))) => {
-                    self.wanted
-                        .push_front(WantedItem { entry: Entry { bytes: 0, ..entry }, ..wanted });
-                    self.disk_busy_until = Some(now);
+                Some(Ok((CopyContent::Whole, version))) => {
+                    repaired += u64::from(part.is_periodic());
+                    let all = self.receipts.get_or_insert_with(|| worker.receipts().undoable());
+                    for receipt in all.of_item(entry.hash, version) {
+                        batch.add_transferred_receipt(by, receipt);
+                    }
                 }
-                // The disk may do better at the next attempt.
-                Some(Err(Unsent::Unreadable(FlashReadError::Failed))) => {
-                    part.outcome = part.outcome.max(TransferOutcome::Refused);
-                }
-                Some(Err(Unsent::Unreadable(_))) => {
-                    store
-                        .flash()
-                        .zip(load)
-                        .into_iter()
-                        .for_each(|(flash, load)| flash.evict(&load));
-                }
+                Some(Ok((CopyContent::Withheld, _))) | None => {}
+                Some(Err(unsent)) => self.handle_unsent(wanted, unsent, load, store, now),
             }
             if batch.is_full() {
                 break;
@@ -467,6 +461,34 @@ impl Pass {
         }
         self.repairs.sync_counters.count_repaired(repaired);
         batches
+    }
+
+    /// `load` is the one that the item has already waited for.
+    fn handle_unsent(
+        &mut self,
+        wanted: WantedItem,
+        unsent: Unsent,
+        load: Option<FlashLoad>,
+        store: &WorkerStore,
+        now: Timestamp,
+    ) {
+        match unsent {
+            Unsent::OnFlash(Some(load)) => self.loading.push_back((wanted, load)),
+            Unsent::OnFlash(None) => {
+                let entry = Entry { bytes: 0, ..wanted.entry };
+                self.wanted.push_front(WantedItem { entry, ..wanted });
+                self.disk_busy_until = Some(now);
+            }
+            // The disk may do better at the next attempt.
+            Unsent::Unreadable(FlashReadError::Failed) => {
+                self.worsen_outcome(wanted.by, TransferOutcome::Refused);
+            }
+            Unsent::Unreadable(_) => {
+                if let Some((flash, load)) = store.flash().zip(load) {
+                    flash.evict(&load);
+                }
+            }
+        }
     }
 }
 

@@ -215,6 +215,28 @@ fn adds_that_fail_during_a_freeze_leave_no_locks() {
 }
 
 #[test]
+fn a_primary_that_has_returned_undoes_the_adds_that_it_has_missed() {
+    let mut site = Site::of(&Plan { nodes: 3, ..Plan::DEFAULT });
+    let add = |key| format!("add {key} 0 0 1\r\n1\r\n");
+    site.world.stall(2, 2000);
+    site.pass(400);
+    assert_eq!(site.count("Stored", |key| format!("set other-{key} 0 0 1\r\n1\r\n")), KEYS);
+    site.proxy.unheard = (0..3).collect();
+    let slots: Vec<_> =
+        (0..KEYS).map(|key| site.proxy.submit(&add(format!("key-{key}")), &site.world)).collect();
+    site.pass(20);
+    site.lose(0..3);
+    assert!(slots.into_iter().all(|slot| site.answer(slot) == "failed"));
+    site.pass(2000);
+    assert!(site.world.is_settled());
+    let gets = (0..KEYS).map(|key| format!("mg key-{key}\r\n"));
+    assert_eq!(gets.filter(|get| site.ask_node(2, get) == "HD\r\n").count(), KEYS);
+    site.lose(0..0);
+    site.wait_until_idle();
+    assert_eq!(site.count("Stored", add), KEYS);
+}
+
+#[test]
 fn an_undo_spares_the_lock_of_the_next_holder() {
     let mut site = Site::new(1);
     site.proxy.unheard = [0].into();
