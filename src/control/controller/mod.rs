@@ -243,6 +243,12 @@ impl Controller {
         }
     }
 
+    /// Whether nothing but routine renewals has happened for a while. Unlike [`Controller::pace`], this looks at no peer.
+    #[must_use]
+    pub fn is_asleep(&self) -> bool {
+        self.sleep.pace() == TickPace::Asleep && !self.is_urgent()
+    }
+
     /// Whether work may come up that only a tick would notice, and that somebody would wait for.
     fn expects_work(&self) -> bool {
         self.reconciler.state().recovery.is_due()

@@ -392,6 +392,7 @@ impl ControlLoop {
         let inbox = Arc::clone(&self.inbox);
         spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
         loop {
+            let mut is_routine = false;
             let lease_at =
                 self.controller.next_timeout().map(|due| Instant::now() + due.since(now()));
             tokio::select! {
@@ -399,9 +400,11 @@ impl ControlLoop {
                 () = sleep_until(lease_at.unwrap_or(tick_at)), if lease_at.is_some() => {
                     log_failure(self.controller.handle_timeout());
                     self.send_messages();
+                    is_routine = self.controller.is_asleep();
                 }
                 () = inbox.wait() => {
                     self.handle_events();
+                    is_routine = self.controller.is_asleep();
                     if self.controller.is_urgent() && Instant::now() >= self.rest_until {
                         self.tick();
                     }
@@ -421,6 +424,11 @@ impl ControlLoop {
                 () = stop.notified() => break,
             }
             self.run_effects();
+            // Most wake-ups of an idle node are renewals, and the pace takes a look at every peer. Work that
+            // has come up meanwhile is found by the next tick.
+            if is_routine {
+                continue;
+            }
             let pause = self.controller.pace().period();
             tick_at = tick_at.min(Instant::now() + pause).max(self.rest_until);
         }
