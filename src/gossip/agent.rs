@@ -17,8 +17,8 @@ use ringcached_cluster::{
 };
 use ringcached_ring::NodeId;
 use ringcached_wire::gossip::{
-    DisputePath, GossipMessage, Identity, NodeInfoVersion, Recipient, SwimState, decode_gossip,
-    swim_header,
+    DisputeMessage, DisputePath, GossipMessage, Identity, NodeInfoVersion, Recipient, SwimState,
+    decode_gossip, swim_header,
 };
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -290,7 +290,7 @@ impl Agent {
                 self.infos.answer_request(me, from, &nodes, &mut self.effects);
             }
             GossipMessage::InfoUpdate { infos, .. } => self.infos.store_infos(&infos),
-            GossipMessage::Dispute { .. } => self.handle_dispute(message),
+            GossipMessage::Dispute(dispute) => self.handle_dispute(dispute),
             GossipMessage::IdInUse { by, of } if of == me && takes_part => {
                 let state = self.infos.own_state();
                 self.id_guard.handle_id_in_use(by, from, state, &self.detector, self.effects.now);
@@ -372,24 +372,14 @@ impl Agent {
         }
     }
 
-    fn handle_dispute(&mut self, mut message: GossipMessage<'_>) {
-        let GossipMessage::Dispute {
-            from,
-            of,
-            founded,
-            has_majority,
-            has_outrun_journals,
-            ref mut path,
-        } = message
-        else {
-            return;
-        };
-        let relay = match *path {
+    fn handle_dispute(&mut self, dispute: DisputeMessage) {
+        let DisputeMessage { from, of, founded, has_majority, has_outrun_journals, path } = dispute;
+        let relay = match path {
             DisputePath::Direct => None,
             DisputePath::FromRelay(relay) => Some(relay),
             DisputePath::ToRelay(relay) => {
-                *path = DisputePath::FromRelay(relay);
-                return self.effects.send(of.address, &message);
+                let passed_on = DisputeMessage { path: DisputePath::FromRelay(relay), ..dispute };
+                return self.effects.send(of.address, &GossipMessage::Dispute(passed_on));
             }
         };
         let cluster = ClusterId { generation: founded.0, founder: NodeId(founded.1) };
@@ -667,7 +657,7 @@ fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
         | GossipMessage::InfoVersions { from, .. }
         | GossipMessage::InfoRequest { from, .. }
         | GossipMessage::InfoUpdate { from, .. } => Some(*from),
-        GossipMessage::Dispute { .. } | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
+        GossipMessage::Dispute(_) | GossipMessage::IdInUse { .. } | GossipMessage::Time => None,
     }
 }
 

@@ -17,7 +17,7 @@
 
 use crate::reported::ReportedMembers;
 use ringcached_cluster::{ClusterId, NodeInfo, PartitionClaim};
-use ringcached_wire::gossip::{DisputePath, GossipMessage, Identity};
+use ringcached_wire::gossip::{DisputeMessage, DisputePath, GossipMessage, Identity};
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -82,14 +82,14 @@ impl OwnClaim {
             has_majority,
             has_outrun_journals,
         } = self.claim;
-        GossipMessage::Dispute {
+        GossipMessage::Dispute(DisputeMessage {
             from,
             of,
             founded: (generation, founder.0),
             has_majority,
             has_outrun_journals,
             path,
-        }
+        })
     }
 
     /// Compares this claim with that of a node that has declared this one down. The lesser side has

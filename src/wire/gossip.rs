@@ -240,20 +240,7 @@ pub enum GossipMessage<'a> {
         infos: Vec<&'a [u8]>,
     },
     /// Tells a node that the sender has declared it down. One of the two has to rejoin.
-    Dispute {
-        /// The sender.
-        from: Identity,
-        /// The node that is down in the sender's view.
-        of: Identity,
-        /// The id of the sender's cluster: the generation and the node that founded it.
-        founded: (u64, u64),
-        /// Whether the sender serves and sees a majority of the owners.
-        has_majority: bool,
-        /// Whether the receiver is going to drop all its items for lack of journals.
-        has_outrun_journals: bool,
-        /// How it travels. The answer takes the same way back.
-        path: DisputePath,
-    },
+    Dispute(DisputeMessage),
     /// Tells another process with the sender's node id that the id is in use.
     IdInUse {
         /// The sender, which keeps the id.
@@ -276,13 +263,31 @@ impl GossipMessage<'_> {
             | Self::InfoVersions { to, .. }
             | Self::InfoRequest { to, .. }
             | Self::InfoUpdate { to, .. } => *to,
-            Self::Dispute { path: DisputePath::ToRelay(of), .. }
+            Self::Dispute(
+                DisputeMessage { path: DisputePath::ToRelay(of), .. } | DisputeMessage { of, .. },
+            )
             | Self::SuspectNotice { of, .. }
-            | Self::Dispute { of, .. }
             | Self::IdInUse { of, .. } => (*of).into(),
             Self::Time => Recipient::Anyone,
         })
     }
+}
+
+/// The content of a [`GossipMessage::Dispute`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DisputeMessage {
+    /// The sender.
+    pub from: Identity,
+    /// The node that is down in the sender's view.
+    pub of: Identity,
+    /// The id of the sender's cluster: the generation and the node that founded it.
+    pub founded: (u64, u64),
+    /// Whether the sender serves and sees a majority of the owners.
+    pub has_majority: bool,
+    /// Whether the receiver is going to drop all its items for lack of journals.
+    pub has_outrun_journals: bool,
+    /// How it travels. The answer takes the same way back.
+    pub path: DisputePath,
 }
 
 /// The way of a [`GossipMessage::Dispute`].
@@ -428,14 +433,14 @@ mod tests {
                 [&[6], &IDENTITY[..], &[1, 20, 21, 2, 1, b'c', 2, b'd', b'e']].concat(),
             ),
             (
-                GossipMessage::Dispute {
+                GossipMessage::Dispute(DisputeMessage {
                     from: of,
                     of,
                     founded: (4, 5),
                     has_majority: true,
                     has_outrun_journals: false,
                     path: DisputePath::ToRelay(of),
-                },
+                }),
                 [&[7], &IDENTITY[..], &IDENTITY, &[4, 5, 1, 0, 1], &IDENTITY].concat(),
             ),
             (GossipMessage::IdInUse { by: of, of }, [&[8], &IDENTITY[..], &IDENTITY].concat()),
