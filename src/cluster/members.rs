@@ -160,6 +160,12 @@ impl Members {
         self.all.get(&node)
     }
 
+    /// The generation of a node, even if it is down.
+    #[must_use]
+    pub fn generation(&self, node: NodeId) -> Option<u64> {
+        self.find(node).map(|member| member.generation)
+    }
+
     /// A node's info, if it is from its present generation.
     #[must_use]
     pub fn current_info(&self, node: NodeId) -> Option<&NodeInfo> {

@@ -163,7 +163,7 @@ impl FencingFacts for KnownFacts<'_> {
     }
 
     fn generation(&self, node: NodeId) -> Option<u64> {
-        self.known.members().find(node).map(|member| member.generation)
+        self.known.members().generation(node)
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

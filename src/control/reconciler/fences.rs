@@ -26,8 +26,7 @@ impl Reconciler {
     ) -> Result<(), RingError> {
         for holder in self.watcher_leases.advance(message, &self.known, out) {
             // It may have rejoined already, with new leases.
-            let member = self.known.members().find(holder.node);
-            if member.is_some_and(|member| member.generation == holder.generation)
+            if self.known.members().generation(holder.node) == Some(holder.generation)
                 && !self.known.membership().has_exited(holder.node)
             {
                 self.declare_ended(holder, Cause::Fenced, out)?;

@@ -223,7 +223,7 @@ impl PeerSyncs {
 }
 
 fn generation_of(node: NodeId, known: &Knowledge) -> u64 {
-    known.members().find(node).map_or(0, |member| member.generation)
+    known.members().generation(node).unwrap_or(0)
 }
 
 impl fmt::Debug for PeerSyncs {
