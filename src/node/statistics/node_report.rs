@@ -96,13 +96,13 @@ pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
 }
 
 /// A peer that is silent for less may just be on a busy machine, and is not worth an operator's attention.
-const SILENCE_MIN: Duration = Duration::from_millis(250);
+const REPORTED_SILENCE_MIN: Duration = Duration::from_millis(250);
 
 fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
     let overview = statistics.overviews.last();
     let live =
         overview.members.iter().filter(|(node, member)| *node != statistics.me && member.is_live());
-    let since = statistics.clock.now() - SILENCE_MIN;
+    let since = statistics.clock.now() - REPORTED_SILENCE_MIN;
     let is_silent = |node| statistics.peers.get(node).is_some_and(|peer| peer.is_silent(since));
     let silent = live.filter(|&(node, _)| is_silent(node));
     NodeReport {
