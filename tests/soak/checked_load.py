@@ -86,7 +86,10 @@ class CheckedLoad:
         return results
 
     def verify(self):
-        """Reads every key, and counts the faults by kind."""
+        """Reads every key, and counts the faults by kind.
+
+        A write that fails removes its key. Such a miss is counted as "removed".
+        """
         faults = Counter()
         with ExitStack() as stack:
             clients = [
@@ -97,25 +100,19 @@ class CheckedLoad:
                 faults += self._verify(client, numbers)
         return faults
 
-    def count_lost(self):
-        """Reads every key, and counts the misses. A write that fails removes its key, so that doesn't count."""
-        lost = 0
-        with Client(self._addresses[0], REQUEST_TIMEOUT_S) as client:
-            for numbers in self._batches(KEYS_PER_VERIFY):
-                settled = [n for n in numbers if self._acknowledged[n] == self._attempted[n]]
-                lost += len(settled) - len(client.get_many(map(key, settled)))
-        return lost
-
     def _batches(self, size):
         numbers = range(len(self._attempted))
         return [numbers[first : first + size] for first in numbers[::size]]
 
     def _verify(self, client, numbers):
+        acknowledged = self._acknowledged[numbers[0]]
         try:
             faults = self._read(client, numbers)
         except ServerError:
             faults = dict.fromkeys(numbers, "unanswered")
         if len(numbers) == 1:
+            if "misses" in faults.values() and acknowledged < self._attempted[numbers[0]]:
+                return Counter(removed=1)
             return Counter(faults.values())
         # A multiget reports an unreachable key as a miss, and only a single read tells them apart.
         doubtful = [number for number, fault in faults.items() if fault != "stale"]

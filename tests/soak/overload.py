@@ -106,8 +106,7 @@ def run(program, condition, hosts, seconds):
                 report = output(bench, seconds + script.TIMEOUT_S, exit_codes=(0, 1))
             cluster.wait_until_settled()
             checked = load.collect()
-            stale = checked.counts["stale"] + load.verify()["stale"]
-            lost = load.count_lost()
+            left = load.verify()
         rejoins = sum(node.rejoins() for node in nodes)
     proxied = json.loads(report)["runs"][0]
     note(f"    errors at the proxy: {proxied['errors']}; at the nodes: {dict(checked.errors)}")
@@ -116,8 +115,8 @@ def run(program, condition, hosts, seconds):
         failed=proxied["errors"] + checked.errors.total(),
         rejoins=rejoins,
         misses=checked.counts["misses"],
-        stale=stale,
-        lost=lost,
+        stale=checked.counts["stale"] + left["stale"],
+        lost=left["misses"] + left["unanswered"],
     )
 
 
