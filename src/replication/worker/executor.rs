@@ -1,6 +1,7 @@
 //! Executes requests on this node's store, for its clients and for other nodes alike. Nothing here
 //! knows a connection or waits, and only the statistics know a protocol.
 
+use super::applied::{AppliedWrite, ReceiptCheck};
 use super::change::{Replaced, change_of};
 use super::flash_wait::{FlashWait, needs_old_value};
 use crate::copies::WrittenItem;
@@ -21,7 +22,7 @@ use ringcached_store::{
     SharedValue, StoreFlash, StoredItem, WorkerStore, WritePace,
 };
 use ringcached_telemetry::SampledOp;
-use ringcached_wire::{QueuedChange, Receipt, Role, WriteAttempt, WriteId, WriteTag};
+use ringcached_wire::{QueuedChange, Role, WriteAttempt, WriteId, WriteTag};
 use std::cell::Cell;
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
@@ -469,8 +470,7 @@ impl<'a> Executor<'a> {
         self.end_request()
     }
 
-    /// Applies an operation, copies a change to the other owners, and announces it to mirrors and
-    /// remotes.
+    /// Applies an operation to the store, and passes the [result](AppliedWrite) on to the parts that act on it.
     #[inline]
     fn apply<R>(
         &mut self,
@@ -480,50 +480,38 @@ impl<'a> Executor<'a> {
         shared: Option<&SharedValue>,
         visit: impl FnOnce(Outcome, Option<&StoredItem<'_>>) -> R,
     ) -> R {
-        let now = self.now();
-        self.worker.sample(key, || SampledOp::of(op));
-        debug_assert!(
-            placed.is_some() || self.worker.router.view(ClusterView::is_alone),
-            "a key that is not placed gets no copies"
-        );
-        // The only node has nobody to send copies to, and no witness to wait for.
-        let placed = if self.worker.router.view(ClusterView::is_alone) { None } else { placed };
-        let mut has_changed = false;
-        let mut is_missing = false;
-        let replaced = self.worker.remotes.has_targets().then(|| self.replaced(key, op));
         let worker = self.worker;
+        let is_alone = worker.router.view(ClusterView::is_alone);
+        debug_assert!(placed.is_some() || is_alone, "a key that is not placed gets no copies");
+        // The only node has nobody to send copies to, and no witness to wait for.
+        let placed = if is_alone { None } else { placed };
+        worker.sample(key, || SampledOp::of(op));
+
+        // Both have to be known from before the item is touched.
+        let replaced = worker.remotes.has_targets().then(|| self.replaced(key, op));
+        let exporter = self.exporter_for(op);
+
         let tag = self.tagged.map(|(tag, _)| tag);
-        let is_repeated = tag.is_some_and(|tag| !tag.attempt.is_first());
-        let exporter = if is_repeated || op.builds_on_old_value() {
-            worker.trust.exporter()
-        } else {
-            Exporter::of_new_values()
-        };
-        let decided = Cell::new(Decision::Execute);
-        let old_version = Cell::new(Version::ZERO);
+        let check = Cell::new(ReceiptCheck::default());
         let veto = |precedent: Precedent<'_>| {
-            old_version.set(worker.receipts.replaced(precedent));
-            decided.set(worker.receipts.decide(key.hash, tag?, op, precedent));
-            decided.get().veto()
+            check.set(ReceiptCheck::new(&worker.receipts, key.hash, tag, op, precedent));
+            check.get().decision().veto()
         };
+        let mut outdates_others = false;
+        let now = self.now();
         let result = self.store().apply_unless(key, now, op, shared, veto, |outcome, item| {
-            let decision = decided.get();
-            has_changed = decision == Decision::Execute && op.has_changed(outcome);
-            let is_copied = |item: &&StoredItem<'_>| {
-                has_changed || item.is_tombstone() || decision.needs_copies()
-            };
-            if let Some(item) = item.filter(is_copied) {
-                let queued = match (replaced, decision) {
-                    // A remote may have the old value even if this cluster has a newer one.
-                    (Some(old), Decision::Execute | Decision::Spare) => {
+            // The key is still locked, so receipts, copies and remotes get its writes in the order of their versions.
+            let write = AppliedWrite::new(op, check.get(), outcome, item);
+            if let Some(item) = write.item_to_copy() {
+                let queued = match replaced {
+                    Some(old) if write.concerns_remotes() => {
                         self.queue_for_remotes(key, op, outcome, old)
                     }
                     _ => None,
                 };
-                let receipts =
-                    &self.issue_receipt(key.hash, decision, old_version.get(), outcome, item);
+                let receipts = &self.issue_receipt(key.hash, &write, item);
                 if let Some(placed) = placed {
-                    let makes_version = has_changed && !matches!(op, Op::Get(_) | Op::Touch(_));
+                    let makes_version = write.makes_version();
                     let write = CopiedWrite { key: key.hash, makes_version, queued };
                     let copies = worker.copies_of(key.key, item);
                     let item = exporter.export(worker.store.replica().slot(key.hash), item);
@@ -531,46 +519,47 @@ impl<'a> Executor<'a> {
                     self.replicate(placed, &written);
                 }
             }
-            // A tombstone is for the other owners and for retries. The client sees that there is no item.
-            let item = item.filter(|item| !item.is_tombstone());
-            is_missing = item.is_none();
-            visit(outcome, item)
+            outdates_others = write.outdates_other_values();
+            visit(outcome, write.visible_item())
         });
+
         if let Some((_, decision)) = &mut self.tagged {
-            *decision = decided.get();
+            *decision = check.get().decision();
         }
-        if has_changed || is_missing || decided.get().needs_copies() {
-            // No copy is going to replace these values.
-            if placed.is_none() {
-                self.worker.replicator.journal_alone(key.hash);
-            } else {
-                self.invalidate_mirrors(key.hash);
-            }
+        match placed {
+            Some(_) if outdates_others => self.invalidate_mirrors(key.hash),
+            None if outdates_others => worker.replicator.journal_alone(key.hash),
+            _ => {}
         }
         result
     }
 
-    /// Records that the current request has made this item of the version that it has `replaced`.
+    /// A bridge withholds values that may be old. Only the first attempt at an unconditional write is sure to be new.
+    #[inline]
+    fn exporter_for(&self, op: &Op<'_>) -> Exporter<'a> {
+        let is_repeated = self.tagged.is_some_and(|(tag, _)| !tag.attempt.is_first());
+        if is_repeated || op.builds_on_old_value() {
+            self.worker.trust.exporter()
+        } else {
+            Exporter::of_new_values()
+        }
+    }
+
+    /// Records that the current request has left this item, and returns the receipts for its copies.
     #[inline]
     fn issue_receipt(
         &mut self,
         key: KeyHash,
-        decision: Decision,
-        replaced: Version,
-        outcome: Outcome,
+        write: &AppliedWrite<'_, '_>,
         item: &StoredItem<'_>,
     ) -> CopiedReceipts {
-        self.write = match (self.tagged, decision) {
-            (Some((tag, _)), Decision::Execute) => tag.id,
+        self.write = match self.tagged {
+            Some((tag, _)) if write.is_executed() => tag.id,
             // A write that was not executed may still have left a tombstone, which is not its effect.
-            _ if item.is_tombstone() || decision == Decision::Execute => {
-                self.worker.next_write_ids()
-            }
+            _ if write.is_executed() || item.is_tombstone() => self.worker.next_write_ids(),
             _ => return CopiedReceipts::new(),
         };
-        let version = item.meta().version;
-        let receipt = Receipt { key, write: self.write, replaced, version, outcome };
-        self.worker.receipts.issue(receipt, self.worker.number)
+        self.worker.receipts.issue(write.receipt(key, self.write, item), self.worker.number)
     }
 
     /// What a write is about to replace, if any remote cares.

@@ -1,6 +1,7 @@
 //! What one thread needs to execute requests and to call other nodes.
 
 pub(crate) mod accounting;
+mod applied;
 mod change;
 pub(crate) mod executor;
 pub(crate) mod flash_wait;

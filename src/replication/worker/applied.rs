@@ -1,0 +1,115 @@
+//! What a write has done to the store, and what follows from that for the other parts. Nothing here has an effect.
+
+use crate::receipts::{Decision, Receipts};
+use ringcached_protocol::item::{Op, Outcome, Version};
+use ringcached_ring::KeyHash;
+use ringcached_store::{Precedent, StoredItem};
+use ringcached_wire::{Receipt, WriteId, WriteTag};
+
+/// What the receipts say about a write, before it is applied.
+#[derive(Clone, Copy)]
+pub(super) struct ReceiptCheck {
+    decision: Decision,
+    replaced: Version,
+}
+
+impl Default for ReceiptCheck {
+    #[inline]
+    fn default() -> Self {
+        Self { decision: Decision::Execute, replaced: Version::ZERO }
+    }
+}
+
+impl ReceiptCheck {
+    /// A write without a tag is only ever sent once.
+    #[inline]
+    pub(super) fn new(
+        receipts: &Receipts,
+        key: KeyHash,
+        tag: Option<WriteTag>,
+        op: &Op<'_>,
+        precedent: Precedent<'_>,
+    ) -> Self {
+        let replaced = receipts.replaced(precedent);
+        let decision =
+            tag.map_or(Decision::Execute, |tag| receipts.decide(key, tag, op, precedent));
+        Self { decision, replaced }
+    }
+
+    #[inline]
+    pub(super) fn decision(self) -> Decision {
+        self.decision
+    }
+}
+
+/// The result of a write, while its key is locked.
+pub(super) struct AppliedWrite<'a, 'i> {
+    op: &'a Op<'a>,
+    check: ReceiptCheck,
+    outcome: Outcome,
+    has_changed: bool,
+    /// The item or the tombstone that the key has now.
+    item: Option<&'a StoredItem<'i>>,
+}
+
+impl<'a, 'i> AppliedWrite<'a, 'i> {
+    #[inline]
+    pub(super) fn new(
+        op: &'a Op<'a>,
+        check: ReceiptCheck,
+        outcome: Outcome,
+        item: Option<&'a StoredItem<'i>>,
+    ) -> Self {
+        let has_changed = check.decision == Decision::Execute && op.has_changed(outcome);
+        Self { op, check, outcome, has_changed, item }
+    }
+
+    /// False if the receipts have stopped it. An executed write may still have failed its condition.
+    #[inline]
+    pub(super) fn is_executed(&self) -> bool {
+        self.check.decision == Decision::Execute
+    }
+
+    /// The item as the client sees it. A tombstone is only for the other owners and for retries.
+    #[inline]
+    pub(super) fn visible_item(&self) -> Option<&'a StoredItem<'i>> {
+        self.item.filter(|item| !item.is_tombstone())
+    }
+
+    /// The item, if the other owners need it before the client is answered. A tombstone is copied even if
+    /// nothing has changed here, because another owner may still have a value that this node has evicted.
+    #[inline]
+    pub(super) fn item_to_copy(&self) -> Option<&'a StoredItem<'i>> {
+        self.item.filter(|item| self.vouches_for_change() || item.is_tombstone())
+    }
+
+    /// Whether the values that no copy is going to replace have to go: those of mirrors and of absent nodes.
+    #[inline]
+    pub(super) fn outdates_other_values(&self) -> bool {
+        self.vouches_for_change() || self.visible_item().is_none()
+    }
+
+    #[inline]
+    fn vouches_for_change(&self) -> bool {
+        self.has_changed || self.check.decision.needs_copies()
+    }
+
+    /// False if it has only changed the item's expiry, or who may recache it.
+    #[inline]
+    pub(super) fn makes_version(&self) -> bool {
+        self.has_changed && !matches!(self.op, Op::Get(_) | Op::Touch(_))
+    }
+
+    /// A remote may have the old value even if a removal has spared a newer one here.
+    #[inline]
+    pub(super) fn concerns_remotes(&self) -> bool {
+        matches!(self.check.decision, Decision::Execute | Decision::Spare)
+    }
+
+    /// `item` is the one to copy.
+    #[inline]
+    pub(super) fn receipt(&self, key: KeyHash, write: WriteId, item: &StoredItem<'_>) -> Receipt {
+        let version = item.meta().version;
+        Receipt { key, write, replaced: self.check.replaced, version, outcome: self.outcome }
+    }
+}
