@@ -29,8 +29,7 @@ mod side;
 mod tasks;
 
 pub use dispatch::{
-    BatchPace, CALLER_TIMEOUT_MS_MIN, Dispatch, DispatchCounts, DispatchPolicy, FlushOutcome,
-    LinkInput, TICK_MS,
+    BatchPace, Dispatch, DispatchCounts, DispatchPolicy, FlushOutcome, LinkInput, TICK_MS,
 };
 pub use ledger::JournalUpdate;
 pub use peer::LinkKind;

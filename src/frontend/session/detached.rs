@@ -1,21 +1,16 @@
 //! A session on its way to another worker.
 
 use super::mux::{MuxPlace, MuxSession};
-use super::{InputState, Lateness, Unfinished};
-use ringcached_access::Gate;
+use super::{InputState, Unfinished};
 use ringcached_connections::Pressure;
-use ringcached_protocol::memcache::Protocol;
+use ringcached_pipeline::{LateWrites, RequestReader};
 
 /// An [`InputState`] without waiting batches, which belong to their thread.
 pub(super) struct DetachedSession {
-    protocol: Option<Protocol>,
-    searched: u32,
-    answered: u32,
-    skip_bytes: usize,
+    reader: RequestReader,
     limits_version: u16,
     is_overdue: bool,
-    lateness: Lateness,
-    gate: Option<Box<Gate>>,
+    late: LateWrites,
     unfinished: Option<Unfinished<MuxPlace>>,
 }
 
@@ -23,47 +18,29 @@ impl DetachedSession {
     /// Empties the state of a session that owes no replies.
     pub(super) fn take(state: &mut InputState) -> Self {
         let InputState {
-            protocol,
-            searched,
-            answered,
-            skip_bytes,
+            reader,
             limits_version,
             is_overdue,
             is_held: _,
             pressure: _,
-            lateness,
-            gate,
+            late,
             unfinished,
             waiting,
         } = std::mem::take(state);
         debug_assert!(waiting.is_none(), "its replies would be lost");
         let unfinished = unfinished.map(|request| request.map_mux(|mux| mux.into_place()));
-        Self {
-            protocol,
-            searched,
-            answered,
-            skip_bytes,
-            limits_version,
-            is_overdue,
-            lateness,
-            gate,
-            unfinished,
-        }
+        Self { reader, limits_version, is_overdue, late, unfinished }
     }
 
     pub(super) fn into_state(self) -> InputState {
         let resume = |place| Box::new(MuxSession::at(place));
         InputState {
-            protocol: self.protocol,
-            searched: self.searched,
-            answered: self.answered,
-            skip_bytes: self.skip_bytes,
+            reader: self.reader,
             limits_version: self.limits_version,
             is_overdue: self.is_overdue,
             is_held: false,
             pressure: Pressure::None,
-            lateness: self.lateness,
-            gate: self.gate,
+            late: self.late,
             unfinished: self.unfinished.map(|request| Box::new(request.map_mux(resume))),
             waiting: None,
         }

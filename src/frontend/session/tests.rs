@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use ringcached_access::{RateLimits, RequestsPerS};
 use ringcached_links::Link;
 use ringcached_protocol::item::{Delete, Key, Op, Outcome, Response, Timestamp, Wanted};
-use ringcached_protocol::memcache::StatsWriter;
+use ringcached_protocol::memcache::{ItemRequest, StatsWriter};
 use ringcached_protocol::mux::{MuxAttempt, MuxItem, MuxRequest, MuxWrite};
 use ringcached_replication::testing::{START_MS, parts_of, tick};
 use ringcached_replication::{Executor, Primary, ReplicationParts, Worker};
@@ -369,7 +369,7 @@ fn slow_batches_are_logged_with_their_first_request() {
     assert!(slow.queue_s >= 3.0, "{slow:?}");
     assert_eq!((slow.primary_s, slow.copies_s, &slow.waited_for), (0.0, 0.0, &None));
     // The rest of a refused value comes first.
-    scene.session.input.skip_bytes = 7;
+    scene.send("set e 0 soon 5\r\n");
     scene.send_after(queued, b"value\r\nget e\r\n");
     let slow = &scene.parts.telemetry.stats.slow_log.latest(1)[0];
     assert_eq!((&slow.command[..], &slow.key[..]), ("get", "e"));

@@ -21,7 +21,7 @@ pub use op::{
     Count, CountKind, Delete, Get, Op, RecacheTerms, ReplicatedBody, ReplicatedItem, StoreMode,
     StoreOp,
 };
-pub use request::{Failure, ItemFacts, Request, Response, Wanted, WantedValue};
+pub use request::{CLIENT_TIMEOUT_MIN, Failure, ItemFacts, Request, Response, Wanted, WantedValue};
 pub use rules::{Effect, ExistingItem, ItemDraft, NewValue, Outcome, Ruling, decide, reads_only};
 pub use uri::{UriEncoded, readable_key, uri_decoded};
 pub use version::{

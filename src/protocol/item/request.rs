@@ -3,6 +3,10 @@
 
 use super::{Get, HashedKey, Meta, Op, Outcome, RecacheTerms, Timestamp, Ttl};
 use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// A client that hangs up sooner than this after a request has not timed out, but wants no reply.
+pub const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 /// A request for one item.
 #[derive(Clone, Copy, Debug)]

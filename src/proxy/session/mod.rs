@@ -1,47 +1,34 @@
 //! Answers the requests of one application's connection: bytes in, bytes out, no I/O.
 //!
-//! The requests that have arrived become a [`ProxyBatch`]. Nothing more is read until its replies are out, so
-//! the connection keeps its order however the nodes answer.
+//! The [`RequestReader`] turns the input into requests, which a [`ProxySink`] collects in a [`ProxyBatch`]. Nothing more is
+//! read until its replies are out, so the connection keeps its order however the nodes answer.
 
 mod batch;
 mod commands;
+mod sink;
 
 pub(crate) use batch::ProxyBatch;
 
 use crate::thread::{PAUSE_MAX, ProxyThread};
-use batch::{Delivery, write_answer};
+use batch::Delivery;
 use bincode::config::standard;
-use bincode::{Decode, Encode};
-use bytes::Bytes;
-use commands::{CommandPlan, RemoteReply, ReplyPiece};
-use ringcached_access::{Gate, GateClient, InputLine, Users};
-use ringcached_client::internal::{BatchPace, CALLER_TIMEOUT_MS_MIN, RequestAnswer};
+use commands::{RemoteReply, ReplyPiece};
+use ringcached_access::{GateClient, Users};
+use ringcached_client::internal::BatchPace;
 use ringcached_connections::{
-    BUDGET_STEP_BYTES, ClientAddress, ConnectionHandler, ConnectionRecord, DetachedHandler, Next,
-    Output, Pause, Pressure, Progress, SocketState,
+    ClientAddress, ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause,
+    Pressure, Progress, SocketState,
 };
-use ringcached_protocol::item::{
-    Delete, Failure, Get, HashedKey, Key, Op, Request, Timestamp, Wanted,
-};
-use ringcached_protocol::memcache::binary::{self, Head, Status, Verb};
-use ringcached_protocol::memcache::text::{Read, reply};
-use ringcached_protocol::memcache::{
-    BUFFERED_BODY_BYTES_MAX, ItemRequest, Line, LineRequest, OtherLine, Protocol, ReplyFormat,
-    Step, Tokens, ValueFormat, meta,
-};
+use ringcached_pipeline::{InputPosition, LateWrites, RequestReader};
+use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Op, Timestamp, Wanted};
 use ringcached_telemetry::{Clock, Counters, RecentRequesters};
+use sink::ProxySink;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
-use std::time::Duration;
-use tracing::warn;
 
 /// The hashes of keys only tell them apart within a batch. The client places keys by the ring's own seed.
 const SEED: u64 = 0;
-
-/// A client that hangs up sooner than this has not timed out, but wants no reply. The engine wakes a session
-/// whose batch has taken so long.
-const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(CALLER_TIMEOUT_MS_MIN);
 
 /// Handles the requests of one connection.
 #[derive(Debug)]
@@ -49,8 +36,7 @@ pub struct ProxySession {
     thread: Rc<ProxyThread>,
     /// None without a socket.
     connection: Option<Arc<ConnectionRecord>>,
-    place: InputPlace,
-    gate: Option<Box<Gate>>,
+    reader: RequestReader,
     pressure: Pressure,
     late: LateWrites,
     presence: ClientPresence,
@@ -63,15 +49,6 @@ pub struct ProxySession {
     /// The head of a write whose large value is still to arrive.
     large_head: Option<Vec<u8>>,
     awaited: AwaitedReply,
-}
-
-/// The writes that the client may have given up on, and that are therefore refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LateWrites {
-    None,
-    NextBatch,
-    /// It has hung up.
-    All,
 }
 
 /// Whether the client still listens.
@@ -87,26 +64,12 @@ enum ClientPresence {
     Gone,
 }
 
-/// Where a session stands in its input.
-#[derive(Clone, Copy, Debug, Default, Encode, Decode)]
-struct InputPlace {
-    /// None until the first byte has told.
-    is_binary: Option<bool>,
-    /// Bytes of the first line already searched for its end.
-    searched: usize,
-    /// Bytes of the first line whose keys are already answered.
-    answered: usize,
-    /// Bytes still to arrive that are skipped, such as a refused value.
-    skip_bytes: usize,
-}
-
-/// What another process needs to go on with a session: its place, and its user's name and password.
-type SavedSession = (InputPlace, Option<[Vec<u8>; 2]>);
+/// What another process needs to go on with a session: its position, and its user's name and password.
+type SavedSession = (InputPosition, Option<[Vec<u8>; 2]>);
 
 /// A session that awaits no reply, on its way to another thread.
 struct DetachedProxySession {
-    place: InputPlace,
-    gate: Option<Box<Gate>>,
+    reader: RequestReader,
     late: LateWrites,
     presence: ClientPresence,
     is_overdue: bool,
@@ -134,18 +97,16 @@ impl ProxySession {
     /// Creates a session on the calling thread. Tests have no `connection`.
     #[must_use]
     pub fn new(thread: &Rc<ProxyThread>, connection: Option<&Arc<ConnectionRecord>>) -> Self {
-        let gate = thread.proxy().0.config.users.as_ref().map(|users| {
-            let mut gate = Box::<Gate>::default();
-            gate.identify(users, Vec::new());
-            gate
-        });
+        let mut reader = RequestReader::new(None);
+        if let Some(users) = &thread.proxy().0.config.users {
+            reader.require_gate().identify(users, Vec::new());
+        }
         Self {
             thread: Rc::clone(thread),
             connection: connection.cloned(),
-            place: InputPlace::default(),
-            gate,
+            reader,
             pressure: Pressure::None,
-            late: LateWrites::None,
+            late: LateWrites::default(),
             presence: ClientPresence::Connected,
             began: Timestamp::default(),
             is_overdue: false,
@@ -155,84 +116,44 @@ impl ProxySession {
         }
     }
 
-    fn protocol(&self) -> Protocol {
-        if self.place.is_binary == Some(true) { Protocol::Binary } else { Protocol::Text }
-    }
-
-    /// Asks the gate, if there is one. It returns the step if it has dealt with the request.
+    /// Has `read` add requests to a new batch, and sends that to the nodes. Returns the bytes that it has used.
     #[inline]
-    fn ask_gate(
+    fn read_batch(
         &mut self,
-        ask: impl FnOnce(&mut Gate, Application<'_>) -> Option<Step>,
-    ) -> Option<Step> {
-        let application =
-            Application { thread: &self.thread, connection: self.connection.as_deref() };
-        ask(self.gate.as_mut()?, application)
-    }
-
-    #[inline]
-    fn begin_batch(&mut self) -> Box<ProxyBatch> {
+        read: impl FnOnce(&mut RequestReader, &mut ProxySink<'_>) -> Progress,
+    ) -> usize {
         let now = self.thread.client().now();
         if self.thread.has_expired_input(now) {
-            self.late = self.late.max(LateWrites::NextBatch);
+            self.late.record_expired_input();
         }
         self.began = now;
         if self.presence == ClientPresence::Waiting {
             self.presence = ClientPresence::Connected;
         }
-        self.thread.new_batch(now)
-    }
-
-    #[inline]
-    fn end_batch(&mut self, mut batch: Box<ProxyBatch>, next: Next) {
+        let mut batch = self.thread.new_batch(now);
+        let mut sink = ProxySink {
+            application: Application::new(&self.thread, self.connection.as_deref()),
+            batch: &mut batch,
+            pressure: self.pressure,
+            refuses_writes: self.late.are_refused(),
+            is_client_gone: self.presence == ClientPresence::Gone,
+            large_head: &mut self.large_head,
+            command: None,
+        };
+        let Progress { used, next } = read(&mut self.reader, &mut sink);
+        // A command for the nodes only begins in a batch that has nothing else.
+        if let Some(reply) = sink.command {
+            self.thread.recycle(batch);
+            self.awaited = AwaitedReply::Command(reply);
+            return used;
+        }
         if self.presence == ClientPresence::Gone {
             batch.discard();
         }
-        batch.send(
-            &self.thread,
-            if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual },
-        );
-        if self.late == LateWrites::NextBatch {
-            self.late = LateWrites::None;
-        }
+        let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
+        batch.send(&self.thread, pace);
+        self.late.end_batch();
         self.awaited = AwaitedReply::Batch(batch, next);
-    }
-
-    /// Adds requests to a batch until the input ends or the batch is full.
-    #[inline]
-    fn read_batch(&mut self, input: &[u8]) -> usize {
-        let mut batch = self.begin_batch();
-        let mut used = 0;
-        let next = loop {
-            if batch.is_full(self.pressure) {
-                break Next::Write;
-            }
-            let (more, next) = match self.step(&mut batch, &input[used..]) {
-                Step::Done(more) => (more, None),
-                Step::Skip { used, rest } => {
-                    self.place.skip_bytes = rest;
-                    (used, None)
-                }
-                Step::Partial => (0, Some(Next::Read)),
-                Step::FlushReplies(more) => (more, Some(Next::Write)),
-                Step::Value { used: head_len, len } => {
-                    self.large_head = Some(input[used..][..head_len].to_vec());
-                    (head_len, Some(Next::Body(len)))
-                }
-                Step::AwaitLogin(more) => (more, Some(Next::Wait)),
-                Step::Close(more) => (more, Some(Next::Close)),
-            };
-            used += more;
-            if let Some(next) = next {
-                break next;
-            }
-        };
-        // A remote command only begins in a batch that has nothing else.
-        if matches!(self.awaited, AwaitedReply::Command(_)) {
-            self.thread.recycle(batch);
-        } else {
-            self.end_batch(batch, next);
-        }
         used
     }
 
@@ -274,240 +195,6 @@ impl ProxySession {
         }
         next
     }
-
-    /// Handles one request, or part of one, at the start of the input.
-    #[inline]
-    fn step(&mut self, batch: &mut ProxyBatch, input: &[u8]) -> Step {
-        if self.place.skip_bytes > 0 && !input.is_empty() {
-            let skipped = self.place.skip_bytes.min(input.len());
-            self.place.skip_bytes -= skipped;
-            return Step::Done(skipped);
-        }
-        if let Some(step) =
-            self.ask_gate(|gate, client| gate.continue_login(client, batch.local_replies()))
-        {
-            return step;
-        }
-        let Some(&first) = input.first() else { return Step::Partial };
-        self.place.is_binary.get_or_insert_with(|| Protocol::sniff(first) == Protocol::Binary);
-        let searched = std::mem::take(&mut self.place.searched);
-        match (ItemRequest::parse(self.protocol(), input, SEED), self.protocol()) {
-            (Some(command), _) => self
-                .ask_gate(|gate, client| gate.check_item(client, &command, batch.local_replies()))
-                .unwrap_or_else(|| self.item(batch, &command)),
-            (None, Protocol::Text) => self.other_line(batch, input, searched),
-            (None, Protocol::Binary) => self.other_packet(batch, input),
-        }
-    }
-
-    /// Adds a command for one item, if enough of it has arrived.
-    #[inline]
-    fn item(&self, batch: &mut ProxyBatch, command: &ItemRequest<'_>) -> Step {
-        let used = command.head_len;
-        let len = command.body_len();
-        if let Some(value_len) = command.value_len
-            && command.key().bytes().len() + value_len
-                > self.thread.limits().payload_bytes_max as usize
-        {
-            return self.refuse_too_large(batch, command);
-        }
-        if len > BUFFERED_BODY_BYTES_MAX {
-            return Step::Value { used, len };
-        }
-        let Some(body) = command.body() else { return Step::Partial };
-        if self.add_complete(batch, command, body, None) {
-            Step::Done(used + len)
-        } else {
-            Step::FlushReplies(0)
-        }
-    }
-
-    /// Returns false if the command has to wait for the next batch. `shared` has the same bytes as `body`.
-    #[inline]
-    fn add_complete(
-        &self,
-        batch: &mut ProxyBatch,
-        command: &ItemRequest<'_>,
-        body: &[u8],
-        shared: Option<&Bytes>,
-    ) -> bool {
-        let Some(value) = command.value_in(body) else {
-            if command.translate(b"", batch.now()).1 != (ReplyFormat::Line { noreply: true }) {
-                batch.local_replies().bytes().extend_from_slice(reply::BAD_CHUNK);
-            }
-            return true;
-        };
-        command.translate_into(value, batch.now(), |request, format| {
-            if !self.thread.limits().cas_enabled {
-                format.hide_cas();
-            }
-            self.add(batch, request, format, shared.map(|body| body.slice(..value.len())))
-        })
-    }
-
-    #[inline]
-    fn add(
-        &self,
-        batch: &mut ProxyBatch,
-        request: &Request<'_>,
-        format: &ReplyFormat<'_>,
-        shared: Option<Bytes>,
-    ) -> bool {
-        if batch.conflicts_with(request) {
-            return false;
-        }
-        if self.late != LateWrites::None && !request.reads() {
-            if request.op.outdates_item() {
-                self.thread.client().remove_later(request.key.bytes());
-            }
-            let refusal = RequestAnswer::Failed(Failure::Stalled);
-            write_answer(&self.thread, request, format, refusal, batch.local_replies());
-        } else {
-            batch.push(request, format, shared, self.pressure);
-        }
-        true
-    }
-
-    #[cold]
-    fn refuse_too_large(&self, batch: &mut ProxyBatch, command: &ItemRequest<'_>) -> Step {
-        let (request, format) = command.translate(b"", batch.now());
-        let delete = Request { op: Op::Delete(Delete::default()), ..request };
-        if command.outdates_item() && !self.add(batch, &delete, &ReplyFormat::Silent, None) {
-            return Step::FlushReplies(0);
-        }
-        format.render_failure(Failure::TooLarge, batch.local_replies().bytes());
-        let refused = &self.thread.counters().store_too_large;
-        refused.add(1);
-        // Some applications hit the limit all day, so the lines get rarer over time.
-        if refused.count().is_power_of_two() {
-            let bytes = command.value_len.unwrap_or_default();
-            warn!(
-                "refused a value of {bytes} bytes. To allow it, restart all nodes with a higher -I"
-            );
-        }
-        Step::Skip { used: command.head_len, rest: command.body_len() }
-    }
-
-    /// Adds the `keys` of a line that reads several. If the batch cannot take them all, this returns how
-    /// many bytes of the line are left.
-    fn add_many(
-        &self,
-        batch: &mut ProxyBatch,
-        read: &Read<'_>,
-        mut keys: Tokens<'_>,
-    ) -> Option<usize> {
-        let with_cas = read.with_cas && self.thread.limits().cas_enabled;
-        let format = ReplyFormat::Value(ValueFormat { with_cas, is_one_of_many: true });
-        let op = Op::Get(Get { touch: read.touch_at(batch.now()), ..Get::default() });
-        loop {
-            let left = keys.rest().len();
-            let Some(Ok(key)) = keys.next().map(Key::new) else { break };
-            let request = Request { key: HashedKey::new(SEED, key), op, wanted: Wanted::VALUE };
-            if batch.is_full(self.pressure) || !self.add(batch, &request, &format, None) {
-                return Some(left);
-            }
-        }
-        batch.local_replies().bytes().extend_from_slice(reply::END);
-        None
-    }
-
-    /// Handles a line that is no valid request for exactly one item.
-    fn other_line(&mut self, batch: &mut ProxyBatch, input: &[u8], searched: usize) -> Step {
-        let (line, used) = match Line::find(input, searched) {
-            Line::Complete { text, used } => (text, used),
-            Line::Partial => {
-                self.place.searched = input.len();
-                return Step::Partial;
-            }
-            Line::TooLong => return Step::Close(0),
-        };
-        let parsed = OtherLine::parse(line, used);
-        let answered = std::mem::take(&mut self.place.answered).min(line.len());
-        let checked =
-            InputLine { input, used, command: parsed.command(), is_resumed: answered > 0 };
-        let refused = parsed.refuse_if_fatal(batch.local_replies().bytes());
-        let refused = refused.or_else(|| {
-            self.ask_gate(|gate, client| gate.check_line(client, checked, batch.local_replies()))
-        });
-        refused.unwrap_or_else(|| match parsed.request(answered) {
-            Ok(LineRequest::Read(read, keys)) => {
-                let Some(left) = self.add_many(batch, &read, keys) else { return Step::Done(used) };
-                // The line stays in the input, and is continued once the replies are out.
-                self.place.answered = line.len() - left;
-                Step::FlushReplies(0)
-            }
-            Ok(LineRequest::Admin(command)) => {
-                let now = batch.now();
-                let plan = commands::text(
-                    &self.thread,
-                    &command,
-                    &input[..used],
-                    now,
-                    batch.local_replies(),
-                );
-                self.follow(plan, batch, used)
-            }
-            Ok(LineRequest::Noop) => {
-                batch.local_replies().bytes().extend_from_slice(meta::reply::NOOP);
-                Step::Done(used)
-            }
-            Err(refusal) => parsed.refuse(refusal, batch.local_replies().bytes()),
-        })
-    }
-
-    /// Handles a binary request that concerns no item, or is invalid.
-    fn other_packet(&mut self, batch: &mut ProxyBatch, input: &[u8]) -> Step {
-        let now = batch.now();
-        let out = batch.local_replies();
-        let request = match Head::find(input) {
-            Head::Complete(request) => request,
-            Head::Partial => return Step::Partial,
-            Head::Invalid(invalid) => return invalid.refuse(out.bytes()),
-        };
-        let used = request.header.head_len();
-        let is_login = request.verb == Verb::SaslAuth;
-        let handled = self.ask_gate(|gate, client| {
-            let refused = gate.check_binary(client, &request, out);
-            refused
-                .or_else(|| is_login.then(|| gate.log_in_by_sasl(client, &request, input, out))?)
-        });
-        if let Some(step) = handled {
-            return step;
-        }
-        if is_login {
-            binary::reply::status(out.bytes(), &request.header, Status::Unknown);
-            return Step::Skip { used, rest: request.value_len };
-        }
-        let plan = commands::binary(&self.thread, &request, &input[..used], now, out);
-        self.follow(plan, batch, used)
-    }
-
-    /// Goes on after a command that takes `used` bytes of the input.
-    fn follow(&mut self, plan: CommandPlan, batch: &mut ProxyBatch, used: usize) -> Step {
-        match plan {
-            CommandPlan::Done => Step::Done(used),
-            CommandPlan::Close => Step::Close(used),
-            CommandPlan::Remote(command) if self.presence == ClientPresence::Gone => {
-                command.start_unawaited(&self.thread);
-                Step::Done(used)
-            }
-            CommandPlan::Remote(_) if batch.has_requests() || !batch.local_replies().is_empty() => {
-                Step::FlushReplies(0)
-            }
-            CommandPlan::Remote(command) => {
-                self.awaited = AwaitedReply::Command(command.start(&self.thread));
-                Step::FlushReplies(used)
-            }
-        }
-    }
-
-    /// Has the key of a command removed that is never going to be executed, if it is a `set` or a `delete`.
-    fn remove_outdated(&self, command: &ItemRequest<'_>) {
-        let (request, _) = command.translate(b"", self.thread.client().now());
-        if request.op.outdates_item() && self.gate.as_deref().is_none_or(Gate::is_logged_in) {
-            self.thread.client().remove_later(request.key.bytes());
-        }
-    }
 }
 
 impl ConnectionHandler for ProxySession {
@@ -516,11 +203,7 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn input_was_paused(&mut self, pause: Pause) {
-        if pause.has_hung_up && pause.length >= CLIENT_TIMEOUT_MIN {
-            self.late = LateWrites::All;
-        } else if pause.length >= PAUSE_MAX {
-            self.late = self.late.max(LateWrites::NextBatch);
-        }
+        self.late.record_pause(pause, PAUSE_MAX);
     }
 
     /// A client gives up by closing its connection, and may then write newer values on another. So input that
@@ -534,7 +217,7 @@ impl ConnectionHandler for ProxySession {
             let SocketState { has_input, has_hung_up } = look();
             self.has_backlog = has_input;
             if has_hung_up {
-                self.late = LateWrites::All;
+                self.late.record_hang_up();
             }
         }
     }
@@ -560,7 +243,7 @@ impl ConnectionHandler for ProxySession {
         self.presence = ClientPresence::HungUp;
         if has_timed_out && (has_more_input || self.large_head.is_some()) {
             self.presence = ClientPresence::Gone;
-            self.late = LateWrites::All;
+            self.late.record_hang_up();
             match &mut self.awaited {
                 AwaitedReply::Batch(batch, _) => batch.discard(),
                 AwaitedReply::Command(reply) => reply.discard(),
@@ -570,25 +253,24 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn request_bytes(&self, input: &[u8]) -> Option<usize> {
-        let request = ItemRequest::parse(self.protocol(), input, SEED)?;
-        Some(request.head_len + request.body_len())
+        self.reader.request_bytes(input)
     }
 
     fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
-        let used =
-            if matches!(self.awaited, AwaitedReply::None) { self.read_batch(input) } else { 0 };
+        let used = match self.awaited {
+            AwaitedReply::None => self.read_batch(|reader, sink| reader.read_batch(input, sink)),
+            AwaitedReply::Batch(..) | AwaitedReply::Command(_) => 0,
+        };
         Progress { used, next: self.deliver(used < input.len(), out) }
     }
 
     fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
         let head = self.large_head.take().unwrap_or_default();
-        let mut batch = self.begin_batch();
-        if let Some(command) = ItemRequest::parse(self.protocol(), &head, SEED) {
-            let body = Bytes::from(body);
-            self.add_complete(&mut batch, &command, &body, Some(&body));
-        }
-        self.end_batch(batch, Next::Read);
-        Progress { used: 0, next: self.deliver(false, out) }
+        let used = self.read_batch(|reader, sink| {
+            reader.read_large_value(&head, body, sink);
+            Progress { used: 0, next: Next::Read }
+        });
+        Progress { used, next: self.deliver(false, out) }
     }
 
     fn held(&self) -> usize {
@@ -599,19 +281,14 @@ impl ConnectionHandler for ProxySession {
         if let AwaitedReply::Batch(batch, _) = &self.awaited { batch.sent_bytes() } else { 0 }
     }
 
-    /// Removes the keys of the sets and deletes in it, by the rules of a node.
     fn drop_input(&mut self, input: &[u8]) {
         let is_closing = matches!(self.awaited, AwaitedReply::Batch(_, Next::Close));
         if self.large_head.is_some() || is_closing {
             return;
         }
-        let protocol = self.protocol();
-        let requests = input.get(self.place.skip_bytes..).unwrap_or_default();
-        for command in ItemRequest::all_in(protocol, requests, SEED) {
-            if command.body().is_some() || command.body_len() >= BUDGET_STEP_BYTES {
-                self.remove_outdated(&command);
-            }
-        }
+        let client = self.thread.client();
+        let application = Application::new(&self.thread, self.connection.as_deref());
+        self.reader.drop_input(input, application, SEED, |key| client.remove_later(key.bytes()));
     }
 
     fn abandon(&mut self) {
@@ -623,7 +300,7 @@ impl ConnectionHandler for ProxySession {
             AwaitedReply::Batch(batch, _) => batch.is_ready(waker),
             AwaitedReply::Command(reply) => reply.is_ready(waker),
             AwaitedReply::None => {
-                return self.gate.as_mut().is_some_and(|gate| gate.is_login_checked(waker));
+                return self.reader.gate().is_some_and(|gate| gate.is_login_checked(waker));
             }
         };
         // On a busy machine, the time at which a hang-up is noticed says nothing about how long the client waited.
@@ -643,25 +320,24 @@ impl ConnectionHandler for ProxySession {
             return None;
         }
         input.extend(self.large_head.take().unwrap_or_default());
-        let login = self.gate.as_ref().and_then(|gate| gate.credentials());
-        let saved: SavedSession = (self.place, login.map(|pair| pair.map(<[u8]>::to_vec)));
+        let position = self.reader.position();
+        let login = self.reader.gate().and_then(|gate| gate.credentials());
+        let saved: SavedSession = (position, login.map(|pair| pair.map(<[u8]>::to_vec)));
         bincode::encode_to_vec(saved, standard()).ok()
     }
 
     fn resume(&mut self, saved: &[u8]) {
         // Without a session, the connection has waited for this process to start, and nobody knows how long.
         self.has_backlog = saved.is_empty();
-        let Ok(((place, login), _)) =
+        let Ok(((position, login), _)) =
             bincode::decode_from_slice::<SavedSession, _>(saved, standard())
         else {
             return;
         };
-        self.place = place;
-        if let Some([name, password]) = login {
-            self.ask_gate(|gate, client| {
-                gate.log_in_again(client, &name, &password);
-                None
-            });
+        self.reader.resume_at(position);
+        if let (Some([name, password]), Some(gate)) = (login, self.reader.gate()) {
+            let application = Application::new(&self.thread, self.connection.as_deref());
+            gate.log_in_again(application, &name, &password);
         }
     }
 
@@ -672,8 +348,7 @@ impl ConnectionHandler for ProxySession {
             return None;
         }
         Some(Box::new(DetachedProxySession {
-            place: self.place,
-            gate: self.gate.take(),
+            reader: std::mem::take(&mut self.reader),
             late: self.late,
             presence: self.presence,
             is_overdue: self.is_overdue,
@@ -685,8 +360,7 @@ impl ConnectionHandler for ProxySession {
     fn attach(&mut self, state: DetachedHandler) {
         let session =
             state.downcast::<DetachedProxySession>().expect("all threads of a proxy run sessions");
-        self.place = session.place;
-        self.gate = session.gate;
+        self.reader = session.reader;
         self.late = session.late;
         self.presence = session.presence;
         self.is_overdue = session.is_overdue;
@@ -698,11 +372,17 @@ impl ConnectionHandler for ProxySession {
 impl Drop for ProxySession {
     /// A client that has to wait for memory may give up in the middle of a `set`.
     fn drop(&mut self) {
-        if let Some(head) = &self.large_head
-            && let Some(command) = ItemRequest::parse(self.protocol(), head, SEED)
-        {
-            self.remove_outdated(&command);
+        if let Some(head) = &self.large_head {
+            let client = self.thread.client();
+            self.reader.drop_large_value(head, SEED, |key| client.remove_later(key.bytes()));
         }
+    }
+}
+
+impl<'a> Application<'a> {
+    #[inline]
+    fn new(thread: &'a ProxyThread, connection: Option<&'a ConnectionRecord>) -> Self {
+        Self { thread, connection }
     }
 }
 

@@ -1,12 +1,12 @@
 //! Sees a flush through. Only its first attempt removes all that the nodes have at that moment. Every other one
 //! names the time at which the flush was accepted, so it spares what applications have created since.
 
-use super::{CALLER_TIMEOUT_MS_MIN, Dispatch, KeptWaker};
+use super::{Dispatch, KeptWaker};
 use crate::cluster::clock::ClockHistory;
 use crate::cluster::ledger::{Ledger, List};
 use crate::cluster::peer::{ClockOffset, LinkJob, LinkKind};
 use crate::cluster::pending::PendingFlush;
-use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Timestamp};
 use ringcached_protocol::memcache::text::reply;
 use ringcached_protocol::mux::{FlushTiming, MuxFlush, MuxResult};
 use std::task::{Poll, Waker};
@@ -66,7 +66,7 @@ impl Dispatch {
             self.orphans.overtake_all(prefix);
         }
         let caller = FlushCaller::Waiting(KeptWaker::default());
-        let pending_at = Some(now.after_ms(CALLER_TIMEOUT_MS_MIN));
+        let pending_at = Some(now + CLIENT_TIMEOUT_MIN);
         let open = OpenFlush {
             flush,
             deadline,

@@ -29,7 +29,8 @@ use flushes::OpenFlush;
 use frames::FrameBody;
 use orphans::Orphans;
 use ringcached_protocol::item::{
-    Delete, Failure, HashedKey, Key, Op, Outcome, Request, StoreMode, Timestamp, Wanted,
+    CLIENT_TIMEOUT_MIN, Delete, Failure, HashedKey, Key, Op, Outcome, Request, StoreMode,
+    Timestamp, Wanted,
 };
 use ringcached_protocol::mux::{InvalidFrame, MuxResult, NodeLimits};
 use ringcached_ring::ZoneId;
@@ -58,9 +59,6 @@ const READ_FAILURES_MAX: u8 = 2;
 
 /// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
 const OVERDUE_PARTS: u64 = 8;
-
-/// A caller that hangs up sooner than this has not timed out, but wants no reply.
-pub const CALLER_TIMEOUT_MS_MIN: u64 = 50;
 
 /// How often the side is chosen again although nothing has arrived, because some of its conditions expire.
 const SIDE_REVIEW_MS: u64 = 50;
@@ -356,7 +354,7 @@ impl Dispatch {
     /// writes were done, so their keys miss until they are, and later writes wait. If it has timed out, it won't
     /// release a lock that it gets, so that is undone, and the answer becomes a failure.
     pub fn hang_up(&mut self, slot: usize, now: Timestamp) {
-        let has_timed_out = now >= self.batches[slot].accepted.after_ms(CALLER_TIMEOUT_MS_MIN);
+        let has_timed_out = now >= self.batches[slot].accepted + CLIENT_TIMEOUT_MIN;
         self.orphan(slot, has_timed_out, now);
     }
 
@@ -466,7 +464,7 @@ impl Dispatch {
         let orphaned_at = self.orphans.last_before(key, progress.write, batch.accepted);
         if request.reads() {
             // A caller that has hung up at once has a right to its write, which is about to be done.
-            let is_slow = |at: Timestamp| now >= at.after_ms(CALLER_TIMEOUT_MS_MIN);
+            let is_slow = |at: Timestamp| now >= at + CLIENT_TIMEOUT_MIN;
             let is_hidden =
                 !cleanups.is_empty() || flush.is_some() || orphaned_at.is_some_and(is_slow);
             return if is_hidden {
@@ -824,7 +822,7 @@ impl Dispatch {
                 let was_sent = batch.progress[at.number].sends > 0;
                 self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
             } else if let BatchCaller::Waiting(waker) = &mut batch.caller
-                && now >= batch.accepted.after_ms(CALLER_TIMEOUT_MS_MIN)
+                && now >= batch.accepted + CLIENT_TIMEOUT_MIN
             {
                 // Behind pipelined input, a connection only notices a hang-up when it is woken.
                 waker.wake();

@@ -1,14 +1,13 @@
 //! Parses requests for items ahead of their execution.
 
+use crate::RequestSink;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
-use ringcached_replication::Worker;
-use ringcached_store::PREFETCH_MAX;
 use smallvec::SmallVec;
 
 /// The next requests for items. They are parsed before the first of them is executed, so that their
 /// items are fetched from memory together.
 #[derive(Default)]
-pub(super) struct ParsedRequests<'a> {
+pub(crate) struct Lookahead<'a> {
     /// Room for all of them would take 6 KiB, which the compiler copies for each batch.
     requests: SmallVec<[ItemRequest<'a>; 1]>,
     taken: usize,
@@ -16,22 +15,22 @@ pub(super) struct ParsedRequests<'a> {
     other_at: Option<usize>,
 }
 
-impl<'a> ParsedRequests<'a> {
+impl<'a> Lookahead<'a> {
     /// The request at the start of the input, if it is one for an item.
     #[inline]
-    pub(super) fn take(
+    pub(crate) fn take<S: RequestSink>(
         &mut self,
         protocol: Protocol,
         input: &'a [u8],
-        worker: &Worker,
+        sink: &S,
     ) -> Option<&ItemRequest<'a>> {
         if self.other_at == Some(input.len()) {
             return None;
         }
         if self.requests.get(self.taken).is_none_or(|next| next.input().len() != input.len()) {
-            self.parse(protocol, input, worker.router().seed());
+            self.parse::<S>(protocol, input, sink.seed());
             if self.requests.len() > 1 {
-                worker.prefetch(self.requests.iter().map(|request| request.hash));
+                sink.prefetch(self.requests.iter().map(|request| request.hash));
             }
         }
         self.taken += 1;
@@ -39,17 +38,17 @@ impl<'a> ParsedRequests<'a> {
     }
 
     #[inline(never)]
-    fn parse(&mut self, protocol: Protocol, mut input: &'a [u8], seed: u64) {
+    fn parse<S: RequestSink>(&mut self, protocol: Protocol, mut input: &'a [u8], seed: u64) {
         self.requests.clear();
         self.taken = 0;
-        while !input.is_empty() && self.requests.len() < PREFETCH_MAX {
+        while !input.is_empty() && self.requests.len() < S::LOOKAHEAD {
             let Some(request) = ItemRequest::parse(protocol, input, seed) else {
                 self.other_at = Some(input.len());
                 break;
             };
             input = input.get(request.head_len + request.body_len()..).unwrap_or_default();
             if self.requests.len() == 1 {
-                self.requests.reserve(PREFETCH_MAX - 1);
+                self.requests.reserve(S::LOOKAHEAD - 1);
             }
             self.requests.push(request);
         }

@@ -1,0 +1,173 @@
+//! Connects the reader of a session to its batch.
+
+use super::Unfinished;
+use super::admin::{self, Sequel};
+use super::batch::RequestBatch;
+use super::client::ClientContext;
+use super::mux::MuxSession;
+use ringcached_access::Gate;
+use ringcached_connections::Output;
+use ringcached_pipeline::RequestSink;
+use ringcached_protocol::item::{Failure, HashedKey, Request, Timestamp};
+use ringcached_protocol::memcache::binary::BinaryRequest;
+use ringcached_protocol::memcache::text::AdminCommand;
+use ringcached_protocol::memcache::{ReplyFormat, Step, ValueFormat};
+use ringcached_replication::Dialect;
+use ringcached_ring::KeyHash;
+use ringcached_store::{PREFETCH_MAX, SharedValue, Store};
+use tracing::warn;
+
+/// Serves each request as it is read.
+pub(super) struct NodeSink<'s, 'a> {
+    batch: &'s mut RequestBatch<'a>,
+    out: &'s mut Output,
+    unfinished: &'s mut Option<Box<Unfinished>>,
+}
+
+impl<'s, 'a> NodeSink<'s, 'a> {
+    #[inline]
+    pub(super) fn new(
+        batch: &'s mut RequestBatch<'a>,
+        out: &'s mut Output,
+        unfinished: &'s mut Option<Box<Unfinished>>,
+    ) -> Self {
+        Self { batch, out, unfinished }
+    }
+
+    /// Goes on after a command that takes `used` bytes of the input.
+    fn follow(&mut self, sequel: Sequel, used: usize) -> Step {
+        let client = self.client();
+        let unfinished = match sequel {
+            Sequel::Continue => return Step::Done(used),
+            Sequel::EndBatch => return Step::FlushReplies(used),
+            Sequel::RepeatInNextBatch => return Step::FlushReplies(0),
+            Sequel::Close => return Step::Close(used),
+            Sequel::Watch(watcher) => Unfinished::Watch(watcher),
+            Sequel::Multiplex => {
+                client.count_as_proxy();
+                Unfinished::Mux(Box::new(MuxSession::new(client, self.out)))
+            }
+            Sequel::Dump(mut dump) => {
+                if dump.proceed(client.worker().store(), client.now(), self.out) {
+                    return Step::FlushReplies(used);
+                }
+                Unfinished::Dump(dump)
+            }
+        };
+        *self.unfinished = Some(Box::new(unfinished));
+        Step::FlushReplies(used)
+    }
+}
+
+impl<'a> RequestSink for NodeSink<'_, 'a> {
+    type Client = ClientContext<'a>;
+    type LargeValue = SharedValue;
+
+    const LOOKAHEAD: usize = PREFETCH_MAX;
+
+    #[inline]
+    fn client(&self) -> ClientContext<'a> {
+        self.batch.client()
+    }
+
+    #[inline]
+    fn now(&self) -> Timestamp {
+        self.client().now()
+    }
+
+    #[inline]
+    fn seed(&self) -> u64 {
+        self.client().worker().router().seed()
+    }
+
+    #[inline]
+    fn shows_cas(&self) -> bool {
+        self.client().front().settings.cas_enabled
+    }
+
+    /// Each node refuses values that are too large without asking the primary.
+    #[inline]
+    fn is_too_large(&self, key: HashedKey<'_>, value_len: usize) -> bool {
+        Store::item_bytes(key.key, value_len) > self.client().worker().store().item_bytes_max()
+    }
+
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.batch.is_full(self.out)
+    }
+
+    #[inline]
+    fn replies(&mut self) -> &mut Output {
+        self.out
+    }
+
+    #[inline]
+    fn prefetch(&self, hashes: impl Iterator<Item = KeyHash>) {
+        self.client().worker().prefetch(hashes);
+    }
+
+    #[inline]
+    fn add(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        large_value: Option<&SharedValue>,
+    ) -> bool {
+        self.batch.serve(request, format, large_value, self.out);
+        true
+    }
+
+    #[inline]
+    fn add_get(&mut self, key: HashedKey<'_>, format: ValueFormat) -> bool {
+        self.batch.serve_get(key, format, self.out);
+        true
+    }
+
+    fn await_large_value(&mut self, head: Vec<u8>) {
+        *self.unfinished = Some(Box::new(Unfinished::Value(head, self.now())));
+    }
+
+    fn keep_large_value(&self, buffer: Vec<u8>) -> SharedValue {
+        self.client().worker().store().share(buffer)
+    }
+
+    fn add_command(
+        &mut self,
+        command: &AdminCommand<'_>,
+        line: &[u8],
+        gate: Option<&Gate>,
+    ) -> Step {
+        let sequel = admin::text(self.batch, gate, command, self.out);
+        self.follow(sequel, line.len())
+    }
+
+    fn add_binary_command(
+        &mut self,
+        request: &BinaryRequest<'_>,
+        packet: &[u8],
+        gate: Option<&Gate>,
+    ) -> Step {
+        let sequel = admin::binary(self.batch, gate, request, self.out);
+        self.follow(sequel, packet.len())
+    }
+
+    fn record_too_large(&self, request: &Request<'_>, format: &ReplyFormat<'_>, value_len: usize) {
+        let client = self.client();
+        client.accounting().record_failure(request, Dialect::of(format), Failure::TooLarge);
+        // Clients match on the exact text of memcached's reply, so the advice goes to the log. Some
+        // applications hit the limit all day, so the lines get rarer over time.
+        if client.counters().store_too_large.count().is_power_of_two()
+            && let Some(requester) = client.requester("too large")
+        {
+            let limit = client.front().settings.item_bytes_max;
+            warn!(
+                "refused a value of {value_len} bytes from {requester}, because items are limited to \
+                 {limit} bytes. To allow it, restart all nodes with a higher -I"
+            );
+        }
+    }
+
+    fn record_bad_value(&self, request: &Request<'_>, format: &ReplyFormat<'_>) {
+        self.client().accounting().record_bad_value(request.key.bytes(), Dialect::of(format));
+    }
+}

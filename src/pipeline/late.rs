@@ -1,0 +1,80 @@
+//! Keeps a write from being executed after its client has given up on it.
+//!
+//! A client that times out may write a newer value on another connection. If the first write were executed then, it
+//! would bring the older value back. So it is refused, and its key removed.
+
+use ringcached_connections::Pause;
+use ringcached_protocol::item::CLIENT_TIMEOUT_MIN;
+use std::time::Duration;
+
+/// Which of a connection's unread writes have waited for too long.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LateWrites(Extent);
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Extent {
+    #[default]
+    None,
+    NextBatch,
+    All,
+}
+
+impl LateWrites {
+    /// Records that the input was not read for a while. `deadline` is the longest that a write may wait.
+    pub fn record_pause(&mut self, pause: Pause, deadline: Duration) {
+        if pause.has_hung_up && pause.length >= CLIENT_TIMEOUT_MIN {
+            self.record_hang_up();
+        } else if pause.length >= deadline {
+            self.record_expired_input();
+        }
+    }
+
+    /// Records that the input which has arrived is past its deadline. The client is still there, so what it sends
+    /// next is in time.
+    pub fn record_expired_input(&mut self) {
+        self.0 = self.0.max(Extent::NextBatch);
+    }
+
+    /// Records that the client has timed out and closed its connection.
+    pub fn record_hang_up(&mut self) {
+        self.0 = Extent::All;
+    }
+
+    /// Whether the writes of the current batch have to be refused.
+    #[inline]
+    #[must_use]
+    pub fn are_refused(self) -> bool {
+        self.0 != Extent::None
+    }
+
+    /// Call it when the requests of a batch have been read.
+    #[inline]
+    pub fn end_batch(&mut self) {
+        if self.0 == Extent::NextBatch {
+            self.0 = Extent::None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether the writes of the next two batches are refused.
+    fn refusals(length_ms: u64, has_hung_up: bool) -> [bool; 2] {
+        let mut late = LateWrites::default();
+        let pause = Pause { length: Duration::from_millis(length_ms), has_hung_up };
+        late.record_pause(pause, Duration::from_millis(400));
+        let first = late.are_refused();
+        late.end_batch();
+        [first, late.are_refused()]
+    }
+
+    #[test]
+    fn a_long_pause_spoils_one_batch_and_a_timeout_all() {
+        assert_eq!(refusals(399, false), [false, false]);
+        assert_eq!(refusals(400, false), [true, false]);
+        assert_eq!(refusals(49, true), [false, false], "the client wants no reply");
+        assert_eq!(refusals(50, true), [true, true]);
+    }
+}

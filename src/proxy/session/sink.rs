@@ -1,0 +1,149 @@
+//! Connects the reader of a session to its batch.
+
+use super::batch::{ProxyBatch, write_answer};
+use super::commands::{self, CommandPlan, RemoteReply};
+use super::{Application, SEED};
+use bytes::Bytes;
+use ringcached_access::Gate;
+use ringcached_client::internal::RequestAnswer;
+use ringcached_connections::{Output, Pressure};
+use ringcached_pipeline::RequestSink;
+use ringcached_protocol::item::{Failure, HashedKey, Request, Timestamp};
+use ringcached_protocol::memcache::binary::BinaryRequest;
+use ringcached_protocol::memcache::text::AdminCommand;
+use ringcached_protocol::memcache::{ReplyFormat, Step};
+use tracing::warn;
+
+/// Collects the requests for the nodes.
+pub(super) struct ProxySink<'a> {
+    pub(super) application: Application<'a>,
+    pub(super) batch: &'a mut ProxyBatch,
+    pub(super) pressure: Pressure,
+    pub(super) refuses_writes: bool,
+    /// Whether the client has timed out, and reads no more replies.
+    pub(super) is_client_gone: bool,
+    pub(super) large_head: &'a mut Option<Vec<u8>>,
+    /// A command for the nodes that has begun in place of the batch.
+    pub(super) command: Option<RemoteReply>,
+}
+
+impl ProxySink<'_> {
+    /// Goes on after a command that takes `used` bytes of the input.
+    fn follow(&mut self, plan: CommandPlan, used: usize) -> Step {
+        let thread = self.application.thread;
+        match plan {
+            CommandPlan::Done => Step::Done(used),
+            CommandPlan::Close => Step::Close(used),
+            CommandPlan::Remote(command) if self.is_client_gone => {
+                command.start_unawaited(thread);
+                Step::Done(used)
+            }
+            CommandPlan::Remote(_) if self.batch.has_requests() || !self.replies().is_empty() => {
+                Step::FlushReplies(0)
+            }
+            CommandPlan::Remote(command) => {
+                self.command = Some(command.start(thread));
+                Step::FlushReplies(used)
+            }
+        }
+    }
+}
+
+impl<'a> RequestSink for ProxySink<'a> {
+    type Client = Application<'a>;
+    type LargeValue = Bytes;
+
+    #[inline]
+    fn client(&self) -> Application<'a> {
+        self.application
+    }
+
+    #[inline]
+    fn now(&self) -> Timestamp {
+        self.batch.now()
+    }
+
+    #[inline]
+    fn seed(&self) -> u64 {
+        SEED
+    }
+
+    #[inline]
+    fn shows_cas(&self) -> bool {
+        self.application.thread.limits().cas_enabled
+    }
+
+    #[inline]
+    fn is_too_large(&self, key: HashedKey<'_>, value_len: usize) -> bool {
+        key.bytes().len() + value_len > self.application.thread.limits().payload_bytes_max as usize
+    }
+
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.batch.is_full(self.pressure)
+    }
+
+    #[inline]
+    fn replies(&mut self) -> &mut Output {
+        self.batch.local_replies()
+    }
+
+    #[inline]
+    fn add(
+        &mut self,
+        request: &Request<'_>,
+        format: &ReplyFormat<'_>,
+        large_value: Option<&Bytes>,
+    ) -> bool {
+        if self.batch.conflicts_with(request) {
+            return false;
+        }
+        if self.refuses_writes && !request.reads() {
+            let thread = self.application.thread;
+            if request.op.outdates_item() {
+                thread.client().remove_later(request.key.bytes());
+            }
+            let refusal = RequestAnswer::Failed(Failure::Stalled);
+            write_answer(thread, request, format, refusal, self.replies());
+        } else {
+            self.batch.push(request, format, large_value.cloned(), self.pressure);
+        }
+        true
+    }
+
+    fn await_large_value(&mut self, head: Vec<u8>) {
+        *self.large_head = Some(head);
+    }
+
+    fn keep_large_value(&self, buffer: Vec<u8>) -> Bytes {
+        buffer.into()
+    }
+
+    fn add_command(&mut self, command: &AdminCommand<'_>, line: &[u8], _: Option<&Gate>) -> Step {
+        let plan =
+            commands::text(self.application.thread, command, line, self.now(), self.replies());
+        self.follow(plan, line.len())
+    }
+
+    fn add_binary_command(
+        &mut self,
+        request: &BinaryRequest<'_>,
+        packet: &[u8],
+        _: Option<&Gate>,
+    ) -> Step {
+        let thread = self.application.thread;
+        let plan = commands::binary(thread, request, packet, self.now(), self.replies());
+        self.follow(plan, packet.len())
+    }
+
+    fn record_too_large(&self, _: &Request<'_>, _: &ReplyFormat<'_>, value_len: usize) {
+        let refused = &self.application.thread.counters().store_too_large;
+        refused.add(1);
+        // Some applications hit the limit all day, so the lines get rarer over time.
+        if refused.count().is_power_of_two() {
+            warn!(
+                "refused a value of {value_len} bytes. To allow it, restart all nodes with a higher -I"
+            );
+        }
+    }
+}
