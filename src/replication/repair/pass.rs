@@ -16,7 +16,7 @@ use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{
     FlashLoad, FlashReadError, FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem, WorkerStore,
 };
-use ringcached_wire::{CompareItems, ListedItem, Message, SYNC_ENTRIES_MAX};
+use ringcached_wire::{CompareItems, ListedItem, Message, REPLICATE_ITEMS_MAX, SYNC_ENTRIES_MAX};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -89,7 +89,8 @@ pub(super) struct Pass {
     sent: InFlight,
     /// Taken when the first item is sent. Later writes bring their receipts with their copies.
     receipts: Option<UndoableReceipts>,
-    /// One for each wanted item, so that a pass ends even if its receiver forgets everything at once.
+    /// How many late items may be sent again at once. There is one for each wanted item, so that a pass ends even
+    /// if its receiver forgets everything at once.
     resends_left: usize,
     postponed_until: Option<Timestamp>,
     postponements: u8,
@@ -247,10 +248,10 @@ impl Pass {
             .view(|view| view.roster().index_on_read_ring(by).is_some() && !view.executes(by));
         let may_postpone =
             self.postponements < POSTPONEMENTS_MAX && (part.is_periodic() || !catches_up);
-        for &hash in hashes.as_chunks().0.iter().take(self.resends_left) {
+        for &hash in hashes.as_chunks().0.iter().take(REPLICATE_ITEMS_MAX) {
             let hash = KeyHash(u64::from_le_bytes(hash));
-            self.resends_left -= 1;
-            if worker.router().is_primary_at(hash, now) {
+            if self.resends_left > 0 && worker.router().is_primary_at(hash, now) {
+                self.resends_left -= 1;
                 self.wanted.push_back(WantedItem::again(by, hash, now));
             } else if may_postpone {
                 part.postponed.push(hash);
@@ -542,6 +543,16 @@ mod tests {
     fn a_future_owner_gets_late_items_before_its_sync_ends() {
         let (pass, worker) = pass_with_late_item(NodeId(3));
         assert_resends_after_writes_in_flight(pass, worker.clock().now());
+    }
+
+    #[test]
+    fn an_item_that_is_late_twice_is_not_forgotten() {
+        let (mut pass, worker) = pass_with_late_item(NodeId(3));
+        let now = worker.clock().now();
+        pass.resume_postponed(now.after_ms(IN_FLIGHT_MS + 1));
+        pass.wanted.clear();
+        pass.want_again(NodeId(3), &LATE.0.to_le_bytes(), &worker);
+        assert_resends_after_writes_in_flight(pass, now);
     }
 
     #[test]

@@ -2,8 +2,10 @@
 //! needn't move.
 
 use crate::harness::client::Client;
+use crate::harness::conditions::Conditions;
 use crate::harness::run::{Plan, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
+use ringcached_cluster::RingPhase;
 
 const NODES: usize = 6;
 
@@ -96,4 +98,56 @@ fn each_node_gets_its_slots_back_in_turn() {
             check_partition(&mut world, &[node, (node + 3) % NODES]);
         }
     }
+}
+
+/// Keeps a node busy with writes that expire soon, so that all slots have just forgotten something.
+fn write_until(world: &mut World, node: usize, what: &str, condition: impl Fn(&World) -> bool) {
+    let mut client = Client::new(node);
+    let limit_ms = world.now_ms() + 120_000;
+    while !condition(world) {
+        assert!(world.now_ms() < limit_ms, "waited in vain for {what}");
+        if client.is_busy() {
+            client.poll(world);
+        } else if world.now_ms().is_multiple_of(10) {
+            let key = world.random.below(2000);
+            client.begin(world, &format!("ms busy-{key} 0 T1\r\n\r\n"));
+        }
+        world.step();
+    }
+}
+
+/// The untouched items that are lost if a partition heals this long after the removal of its minority has
+/// reached a phase.
+fn lost_in_heal(seed: u64, phase: RingPhase, after_ms: u64) -> usize {
+    const KEYS: usize = 2000;
+    let plan = Plan { nodes: 5, grace_ms: 3000, conditions: Conditions::Expiring, ..Plan::DEFAULT };
+    let mut world = World::new(seed, &plan);
+    wait_until_settled(&mut world, seed, "at the start");
+    let ask_all = |world: &mut World, request: fn(usize) -> String| {
+        let requests: String = (0..KEYS).map(request).collect();
+        ask(world, &mut Client::new(0), &requests).matches("HD").count()
+    };
+    assert_eq!(ask_all(&mut world, |key| format!("ms {key} 0\r\n\r\n")), KEYS);
+    world.partition(|node| node >= 3);
+    write_until(&mut world, 0, "the phase", |world| world.nodes[0].phase == Some(phase));
+    let heal_ms = world.now_ms() + after_ms;
+    write_until(&mut world, 0, "the heal", |world| world.now_ms() >= heal_ms);
+    world.heal();
+    write_until(&mut world, 0, "the return", World::is_settled);
+    KEYS - ask_all(&mut world, |key| format!("mg {key}\r\n"))
+}
+
+#[test]
+#[ignore = "full suite"]
+fn no_item_is_lost_if_a_minority_returns_while_it_is_being_removed() {
+    let mut losses = Vec::new();
+    for seed in crate::seeds().take(2) {
+        for phase in [RingPhase::Fill, RingPhase::HandOver, RingPhase::Commit] {
+            for after_ms in [0, 5, 50] {
+                let lost = lost_in_heal(seed, phase, after_ms);
+                losses.extend((lost > 0).then_some((seed, phase, after_ms, lost)));
+            }
+        }
+    }
+    assert_eq!(losses, []);
 }
