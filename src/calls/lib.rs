@@ -31,7 +31,7 @@ pub use link_traffic::SentBytes;
 pub use overview::{ClusterOverview, OverviewCell};
 pub use peer::Peer;
 pub use peers::Peers;
-pub use replies::{Replies, Value};
+pub use replies::Replies;
 pub use reply_memory::{REPLY_BYTES_HIGH, ReplyMemory, room_on_link};
 pub use rpc::Rpc;
 pub use send::{acknowledge, respond, send_message};

@@ -2,6 +2,7 @@
 
 use crate::send::send_message;
 use bytes::Bytes;
+use ringcached_delivery::Value;
 use ringcached_links::Link;
 use ringcached_ring::NodeId;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
@@ -24,33 +25,6 @@ pub struct Replies {
 enum KeptValue {
     Small(Range<usize>),
     Large(Bytes),
-}
-
-/// The value in a reply.
-#[derive(Clone, Copy, Debug)]
-pub enum Value<'a> {
-    /// A value that is cheap to copy.
-    Small(&'a [u8]),
-    /// A value whose memory should be shared instead.
-    Large(&'a Bytes),
-}
-
-impl Value<'_> {
-    /// The length in bytes.
-    #[inline]
-    #[must_use]
-    pub fn len(self) -> usize {
-        match self {
-            Self::Small(bytes) => bytes.len(),
-            Self::Large(bytes) => bytes.len(),
-        }
-    }
-
-    /// Whether the value has no bytes.
-    #[must_use]
-    pub fn is_empty(self) -> bool {
-        self.len() == 0
-    }
 }
 
 impl Replies {

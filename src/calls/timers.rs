@@ -69,6 +69,12 @@ impl Timer {
         Self { timers: Rc::clone(timers), entry }
     }
 
+    /// Wakes nobody until it is set again.
+    #[inline]
+    pub fn cancel(&self) {
+        self.timers.entries.borrow_mut()[self.entry] = None;
+    }
+
     /// Wakes a task at this time, instead of whatever the timer was set to before.
     pub fn set(&self, at: Timestamp, waker: &Waker) {
         let timers = &self.timers;
@@ -82,7 +88,7 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        self.timers.entries.borrow_mut()[self.entry] = None;
+        self.cancel();
         self.timers.free.borrow_mut().push(self.entry);
     }
 }

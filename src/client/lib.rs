@@ -77,9 +77,9 @@ pub use tokio_rustls::rustls;
 pub mod internal {
     pub use crate::builder::as_operator;
     pub use crate::cluster::{
-        AnsweredValue, BatchPace, ClusterClient, ClusterStatus, Dispatch, DispatchCounts,
-        DispatchPolicy, FlushInFlight, FlushOutcome, JournalUpdate, LinkInput, LinkKind,
-        PendingBatch, ReplyRoom, RequestAnswer, RequestSet, SavedClient, StateJournal, TICK_MS,
+        ClusterClient, ClusterStatus, Dispatch, DispatchCounts, DispatchPolicy, FlushInFlight,
+        FlushOutcome, JournalUpdate, LinkInput, LinkKind, PendingBatch, SavedClient, StateJournal,
+        TICK_MS,
     };
     pub use crate::embedded::{EmbeddedNode, embedded_client};
     pub use crate::key_dump::{DumpedKey, KeyDump};

@@ -1,6 +1,7 @@
 //! What the sessions of a node have in common, and those of one thread.
 
 use crate::node_commands::NodeCommands;
+use crate::session::waiting::SpareBatches;
 use crate::settings::SessionSettings;
 use ringcached_access::RateLimits;
 use ringcached_calls::OverviewCell;
@@ -63,6 +64,7 @@ impl FrontEnd {
         Rc::new(ThreadFrontEnd {
             front: self.clone(),
             marks: BatchMarks::new(worker.counters()),
+            spare_batches: SpareBatches::default(),
             worker,
         })
     }
@@ -73,6 +75,7 @@ pub struct ThreadFrontEnd {
     pub(crate) front: FrontEnd,
     pub(crate) worker: Rc<Worker>,
     pub(crate) marks: BatchMarks,
+    pub(crate) spare_batches: SpareBatches,
 }
 
 impl fmt::Debug for ThreadFrontEnd {

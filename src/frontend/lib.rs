@@ -1,9 +1,8 @@
 //! The front end takes a client's requests, and gives it the replies.
 //!
-//! This crate owns the [`Session`] of each connection: its login, its place in the input, and the
-//! requests that wait for other nodes, with their order, retries and deadline. A request is executed
-//! by the thread's [`Worker`](ringcached_replication::Worker) if this node may, and is otherwise
-//! forwarded. The [`Remover`] finishes the job of each `set` and `delete` that has failed.
+//! This crate owns the [`Session`] of each connection: its login, its place in the input, and the requests that wait.
+//! A read is answered at once if this node may do that. Every other request is delivered to the node that may execute it,
+//! which is often this one. [`run_remover`] cleans up after the writes that have failed.
 //!
 //! It must not know sockets, the controller, or how copies are kept. Commands about the whole node,
 //! such as `stats`, go to [`NodeCommands`].
@@ -14,7 +13,7 @@ mod node_commands;
 mod session;
 mod settings;
 
-pub use forward::Remover;
+pub use forward::run_remover;
 pub use front_end::{FrontEnd, ThreadFrontEnd};
 pub use node_commands::{CertificateRefresh, NodeCommands, ShutdownMode};
 pub use ringcached_access::CREDENTIALS_BYTES_MAX;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 /// Which of a connection's unread writes have waited for too long.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LateWrites(Extent);
+pub struct LateWrites(RefusedWrites);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Extent {
+enum RefusedWrites {
     #[default]
     None,
     NextBatch,
@@ -32,26 +32,26 @@ impl LateWrites {
     /// Records that the input which has arrived is past its deadline. The client is still there, so what it sends
     /// next is in time.
     pub fn record_expired_input(&mut self) {
-        self.0 = self.0.max(Extent::NextBatch);
+        self.0 = self.0.max(RefusedWrites::NextBatch);
     }
 
     /// Records that the client has timed out and closed its connection.
     pub fn record_hang_up(&mut self) {
-        self.0 = Extent::All;
+        self.0 = RefusedWrites::All;
     }
 
     /// Whether the writes of the current batch have to be refused.
     #[inline]
     #[must_use]
     pub fn are_refused(self) -> bool {
-        self.0 != Extent::None
+        self.0 != RefusedWrites::None
     }
 
     /// Call it when the requests of a batch have been read.
     #[inline]
     pub fn end_batch(&mut self) {
-        if self.0 == Extent::NextBatch {
-            self.0 = Extent::None;
+        if self.0 == RefusedWrites::NextBatch {
+            self.0 = RefusedWrites::None;
         }
     }
 }

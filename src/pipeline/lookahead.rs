@@ -17,7 +17,8 @@ pub(crate) struct Lookahead<'a> {
 
 impl<'a> Lookahead<'a> {
     /// The request at the start of the input, if it is one for an item.
-    #[inline]
+    #[expect(clippy::inline_always, reason = "every request passes through it")]
+    #[inline(always)]
     pub(crate) fn take<S: RequestSink>(
         &mut self,
         protocol: Protocol,
@@ -28,7 +29,7 @@ impl<'a> Lookahead<'a> {
             return None;
         }
         if self.requests.get(self.taken).is_none_or(|next| next.input().len() != input.len()) {
-            self.parse::<S>(protocol, input, sink.seed());
+            self.parse(protocol, input, sink.seed(), S::LOOKAHEAD);
             if self.requests.len() > 1 {
                 sink.prefetch(self.requests.iter().map(|request| request.hash));
             }
@@ -38,17 +39,17 @@ impl<'a> Lookahead<'a> {
     }
 
     #[inline(never)]
-    fn parse<S: RequestSink>(&mut self, protocol: Protocol, mut input: &'a [u8], seed: u64) {
+    fn parse(&mut self, protocol: Protocol, mut input: &'a [u8], seed: u64, count_max: usize) {
         self.requests.clear();
         self.taken = 0;
-        while !input.is_empty() && self.requests.len() < S::LOOKAHEAD {
+        while !input.is_empty() && self.requests.len() < count_max {
             let Some(request) = ItemRequest::parse(protocol, input, seed) else {
                 self.other_at = Some(input.len());
                 break;
             };
             input = input.get(request.head_len + request.body_len()..).unwrap_or_default();
             if self.requests.len() == 1 {
-                self.requests.reserve(S::LOOKAHEAD - 1);
+                self.requests.reserve(count_max - 1);
             }
             self.requests.push(request);
         }

@@ -2,9 +2,10 @@
 
 use crate::figures;
 use crate::serving::{BUFFERS_BYTES, Proxy};
-use crate::session::{ProxyBatch, ProxySession};
+use crate::session::ProxySession;
 use ringcached_client::internal::ClusterClient;
 use ringcached_connections::{Budget, ConnectionRecord, Credit, HandlerFactory, Reserved};
+use ringcached_pipeline::HeldBatch;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::mux::NodeLimits;
 use ringcached_sync::Locked;
@@ -50,7 +51,7 @@ pub struct ProxyThread {
     /// was so long that their writes are refused.
     behind_until: Cell<(Timestamp, bool)>,
     #[expect(clippy::vec_box, reason = "a session keeps its batch in that box")]
-    spare_batches: RefCell<Vec<Box<ProxyBatch>>>,
+    spare_batches: RefCell<Vec<Box<HeldBatch>>>,
 }
 
 /// Creates the sessions of a thread, and runs its tasks.
@@ -179,14 +180,14 @@ impl ProxyThread {
     }
 
     #[inline]
-    pub(crate) fn new_batch(&self, now: Timestamp) -> Box<ProxyBatch> {
+    pub(crate) fn new_batch(&self, now: Timestamp) -> Box<HeldBatch> {
         let mut batch = self.spare_batches.borrow_mut().pop().unwrap_or_default();
         batch.begin(now);
         batch
     }
 
     #[inline]
-    pub(crate) fn recycle(&self, mut batch: Box<ProxyBatch>) {
+    pub(crate) fn recycle(&self, mut batch: Box<HeldBatch>) {
         let mut spare = self.spare_batches.borrow_mut();
         if spare.len() < SPARE_BATCHES_MAX && batch.clear_if_small() {
             spare.push(batch);

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// A map that does not hash the hashes of keys again.
-pub type HashMapByKey<V> = HashMap<KeyHash, V, ByKeyHash>;
+pub(crate) type HashMapByKey<V> = HashMap<KeyHash, V, ByKeyHash>;
 
 /// The hasher for a map or a set of [`KeyHash`]es.
 pub type ByKeyHash = BuildHasherDefault<AlreadyHashed>;

@@ -1,40 +1,43 @@
-//! The keys whose `set` or `delete` has failed on this node. Their clients ignore the error, so the older
-//! values have to be removed all the same, and must not be read here until they are.
+//! The keys whose writes have failed on this node. Their clients ignore the error, so the older values have to be
+//! removed all the same, and must not be read here until they are.
 //!
-//! This is only the list. The front end fills it, and carries the removals out.
+//! This shares the [`PendingList`] among the workers, and passes it on when the node stops. The front end fills it, and
+//! carries the removals out.
 
 use crate::cluster_clock::ClusterClock;
-use crossbeam_utils::CachePadded;
-use ringcached_protocol::item::{FLUSH_AHEAD_MS, HashedKey, Key, Timestamp};
-use ringcached_ring::KeyHash;
+use ringcached_delivery::{CleanupKind, CleanupList, KeyCleanup, Orphans, PendingList};
+use ringcached_protocol::item::{FLUSH_AHEAD_MS, Key, Timestamp};
 use ringcached_store::Store;
 use ringcached_sync::Locked;
 use ringcached_telemetry::Clock;
 use ringcached_wire::{HandedRemoval, WriteAttempt, WriteId, WriteTag};
-use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::Waker;
+use std::task::{Poll, Waker};
 use std::time::Duration;
 use tracing::error;
 
-/// The removals that this node owes, at most one for each key.
+/// The cleanups that this node has yet to carry out. Their times are by the node's clock, because that of versions may
+/// yet jump ahead when the node hears from others.
 #[derive(Debug)]
 pub struct PendingRemovals {
-    /// In the order of the hashes, so that a walk can go on where it has stopped.
-    shards: [CachePadded<Mutex<BTreeMap<KeyHash, Removal>>>; SHARDS],
-    /// Zero in a healthy cluster, and then all that a request looks at.
-    bytes: AtomicUsize,
+    lists: Mutex<RemovalLists>,
+    /// True in a healthy cluster, and then all that a request looks at.
+    is_empty: AtomicBool,
     overflow: Mutex<Overflow>,
     is_closed: AtomicBool,
-    remover: Mutex<Option<Waker>>,
     clock: Arc<Clock>,
     cluster_clock: ClusterClock,
     store: Arc<Store>,
 }
 
-const SHARDS: usize = 16;
+#[derive(Debug, Default)]
+struct RemovalLists {
+    pending: PendingList,
+    orphans: Orphans,
+    remover: Option<Waker>,
+}
 
 /// The list may take this part of the memory limit on top of it, within these bounds. The least holds
 /// about 25,000 keys.
@@ -42,45 +45,16 @@ const MEMORY_PART: u64 = 64;
 const BYTES_MIN: u64 = 4 << 20;
 const BYTES_MAX: u64 = 64 << 20;
 
-/// What an entry takes beside its key, in a tree whose nodes are half full.
-const ENTRY_BYTES: usize = 112;
-
 /// How much later than a write a value must have been created to be spared. The clocks of nodes agree
 /// up to the delay of a packet.
 pub const REMOVAL_MARGIN_MS: u64 = 50;
 
+/// No call that another node or process has sent can be executed after this time.
+const HANDED_WAIT_MAX: Duration = Duration::from_millis(ringcached_links::CALL_MS);
+
 /// An overflow is logged this often, and reported for this long.
 const OVERFLOW_LOG_PAUSE: Duration = Duration::from_secs(10);
 const OVERFLOW_REPORTED: Duration = Duration::from_secs(3600);
-
-/// A write that has failed.
-#[derive(Clone, Debug)]
-pub struct Removal {
-    key: Box<[u8]>,
-    hash: KeyHash,
-    write: WriteId,
-    /// By this node's clock, because that of versions may yet jump ahead when the node hears from others.
-    accepted: Timestamp,
-}
-
-impl Removal {
-    /// The key to remove.
-    #[must_use]
-    #[expect(clippy::missing_panics_doc, reason = "it was a key before")]
-    pub fn key(&self) -> HashedKey<'_> {
-        HashedKey { key: Key::new(&self.key).expect("it was a key before"), hash: self.hash }
-    }
-
-    /// The write that has failed.
-    #[must_use]
-    pub fn write(&self) -> WriteId {
-        self.write
-    }
-
-    fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.key.len()
-    }
-}
 
 /// The removals that there was no room for. Times are by the clock of versions.
 #[derive(Debug, Default)]
@@ -95,120 +69,78 @@ struct Overflow {
 impl PendingRemovals {
     pub(crate) fn new(clock: &Arc<Clock>, store: &Arc<Store>) -> Self {
         Self {
-            shards: Default::default(),
-            bytes: AtomicUsize::new(0),
+            lists: Mutex::default(),
+            is_empty: AtomicBool::new(true),
             overflow: Mutex::default(),
             is_closed: AtomicBool::new(false),
-            remover: Mutex::default(),
             clock: Arc::clone(clock),
             cluster_clock: ClusterClock::new(clock, store),
             store: Arc::clone(store),
         }
     }
 
-    /// Whether no key is waiting.
+    /// Whether no key is waiting, for a cleanup or for a write whose client has hung up.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.bytes.load(Ordering::Acquire) == 0
+        self.is_empty.load(Ordering::Acquire)
     }
 
-    /// The number of keys that are waiting.
+    /// Whether this key is.
+    #[inline]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        !self.is_empty()
+            && self
+                .inspect(|pending, orphans| !pending.of_key(key).is_empty() || orphans.has_key(key))
+    }
+
+    /// The number of keys that wait for a cleanup.
     pub fn len(&self) -> usize {
-        self.shards.iter().map(|shard| shard.locked().len()).sum()
+        self.lists.locked().pending.len()
     }
 
-    /// Has a key removed, because this write has failed. It was `accepted` at this time of the node's
-    /// clock. If the list is full, the older value stays, and operators are told.
-    pub fn add(&self, key: HashedKey<'_>, write: WriteId, accepted: Timestamp) {
-        if !self.insert(key, write, accepted) {
-            self.record_overflow();
+    /// Is ready if there are any. Otherwise `waker` is woken when the next is added.
+    pub fn poll_any(&self, waker: &Waker) -> Poll<()> {
+        let mut lists = self.lists.locked();
+        if !lists.pending.is_empty() {
+            return Poll::Ready(());
         }
+        lists.remover = Some(waker.clone());
+        Poll::Pending
     }
 
-    fn insert(&self, key: HashedKey<'_>, write: WriteId, accepted: Timestamp) -> bool {
-        let removal = Removal { key: key.bytes().into(), hash: key.hash, write, accepted };
-        let mut shard = self.shard(key.hash);
-        if let Some(earlier) = shard.get_mut(&key.hash) {
-            if earlier.accepted <= accepted {
-                earlier.write = write;
-                earlier.accepted = accepted;
-            }
-            return true;
-        }
-        if self.bytes.load(Ordering::Relaxed) + removal.bytes() > self.bytes_max() {
-            return false;
-        }
-        self.bytes.fetch_add(removal.bytes(), Ordering::AcqRel);
-        shard.insert(key.hash, removal);
-        drop(shard);
-        let remover = self.remover.locked().take();
+    fn change<R>(&self, change: impl FnOnce(&mut RemovalLists) -> R) -> R {
+        let mut lists = self.lists.locked();
+        let result = change(&mut lists);
+        self.is_empty
+            .store(lists.pending.is_empty() && lists.orphans.is_empty(), Ordering::Release);
+        result
+    }
+
+    /// Returns false if the list is full.
+    fn insert(&self, key: &[u8], cleanup: KeyCleanup) -> bool {
+        let bytes_max = (self.store.memory_limit() / MEMORY_PART).clamp(BYTES_MIN, BYTES_MAX);
+        let (is_added, remover) = self.change(|lists| {
+            lists.pending.set_bytes_max(bytes_max as usize);
+            (lists.pending.add(key, cleanup), lists.remover.take())
+        });
         remover.into_iter().for_each(Waker::wake);
-        true
+        is_added
     }
 
-    fn bytes_max(&self) -> usize {
-        (self.store.memory_limit() / MEMORY_PART).clamp(BYTES_MIN, BYTES_MAX) as usize
+    /// The tag for the delete that carries a cleanup out.
+    pub fn tag(&self, cleanup: KeyCleanup) -> WriteTag {
+        let attempt = match cleanup.kind {
+            CleanupKind::Removal => {
+                let created_before_ms = self.in_cluster(cleanup).unix_ms() + REMOVAL_MARGIN_MS;
+                WriteAttempt::Removal { created_before_ms }
+            }
+            CleanupKind::Undo { first_sent_ms } => WriteAttempt::Undo { first_sent_ms },
+        };
+        WriteTag { id: WriteId(cleanup.write), attempt }
     }
 
-    /// The tag for the delete that removes this key, if it is waiting.
-    #[inline]
-    pub fn tag_of(&self, hash: KeyHash) -> Option<WriteTag> {
-        if self.is_empty() { None } else { self.look_up(hash) }
-    }
-
-    #[cold]
-    fn look_up(&self, hash: KeyHash) -> Option<WriteTag> {
-        self.shard(hash).get(&hash).map(|removal| self.tag(removal))
-    }
-
-    /// The tag for the delete that carries a removal out.
-    pub fn tag(&self, removal: &Removal) -> WriteTag {
-        let created_before_ms = self.accepted_in_cluster(removal).unix_ms() + REMOVAL_MARGIN_MS;
-        WriteTag { id: removal.write, attempt: WriteAttempt::Removal { created_before_ms } }
-    }
-
-    fn accepted_in_cluster(&self, removal: &Removal) -> Timestamp {
-        self.store.versions().version_time(removal.accepted)
-    }
-
-    /// Takes a key off the list, unless a later write than this one has failed meanwhile.
-    pub fn finish(&self, hash: KeyHash, write: WriteId) {
-        self.remove_if(hash, |removal| removal.write == write);
-    }
-
-    /// Takes a key off the list if its write is older than a `set` or a `delete` that has succeeded. That
-    /// was `accepted` at this time of the node's clock.
-    #[inline]
-    pub fn supersede(&self, hash: KeyHash, accepted: Timestamp) {
-        if !self.is_empty() {
-            self.remove_if(hash, |removal| removal.accepted < accepted);
-        }
-    }
-
-    #[cold]
-    fn remove_if(&self, hash: KeyHash, is_done: impl Fn(&Removal) -> bool) {
-        let mut shard = self.shard(hash);
-        if shard.get(&hash).is_some_and(is_done)
-            && let Some(removal) = shard.remove(&hash)
-        {
-            self.bytes.fetch_sub(removal.bytes(), Ordering::AcqRel);
-        }
-    }
-
-    /// Up to `most` removals, in the order of their hashes, from the first one `after` this.
-    pub fn page(&self, after: Option<KeyHash>, most: usize) -> Vec<Removal> {
-        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let mut page = Vec::new();
-        for shard in &self.shards {
-            let room = most - page.len();
-            page.extend(shard.locked().range(range).take(room).map(|(_, removal)| removal.clone()));
-        }
-        page
-    }
-
-    /// Has `waker` woken when the next key is added.
-    pub fn wake_on_add(&self, waker: &Waker) {
-        *self.remover.locked() = Some(waker.clone());
+    fn in_cluster(&self, cleanup: KeyCleanup) -> Timestamp {
+        self.store.versions().version_time(Timestamp::from_unix_ms(cleanup.at_ms))
     }
 
     /// Takes over no more removals of other nodes, because this one stops.
@@ -216,45 +148,52 @@ impl PendingRemovals {
         self.is_closed.store(true, Ordering::SeqCst);
     }
 
-    /// Encodes removals for another node.
-    pub fn encode(&self, removals: &[Removal]) -> Vec<u8> {
+    /// Encodes up to this many cleanups, for another node or for the next process.
+    pub fn encode(&self, count_max: usize) -> Vec<u8> {
         let mut list = Vec::new();
-        for removal in removals {
-            let accepted = self.accepted_in_cluster(removal);
-            HandedRemoval { key: removal.key().key, write: removal.write, accepted }
+        for (key, cleanup) in self.lists.locked().pending.cleanups().take(count_max) {
+            let Ok(key) = Key::new(key) else { continue };
+            let first_sent_ms = match cleanup.kind {
+                CleanupKind::Removal => None,
+                CleanupKind::Undo { first_sent_ms } => NonZeroU64::new(first_sent_ms.max(1)),
+            };
+            let write = WriteId(cleanup.write);
+            HandedRemoval { key, write, at: self.in_cluster(cleanup), first_sent_ms }
                 .append_to(&mut list);
         }
         list
     }
 
-    /// Encodes all removals, for the next process.
-    pub fn save(&self) -> Vec<u8> {
-        self.encode(&self.page(None, usize::MAX))
+    /// Forgets [encoded](Self::encode) cleanups, because another node has inherited them.
+    pub fn forget(mut self: &Self, list: &[u8]) {
+        HandedRemoval::read_list(list).for_each(|one| self.finish(one.key.bytes(), one.write.0));
     }
 
-    /// Takes over [encoded](Self::encode) removals. Returns whether this node now answers for all of
-    /// them. Keys are hashed with this `seed`.
-    pub fn inherit(&self, list: &[u8], seed: u64) -> bool {
-        let has_all = self.decode(list, seed).all(|(key, write, at)| self.insert(key, write, at));
+    /// Takes over [encoded](Self::encode) cleanups. Returns whether this node now answers for all of them.
+    pub fn inherit(&self, list: &[u8]) -> bool {
+        let has_all = self.decode(list).all(|(key, cleanup)| self.insert(key, cleanup));
         // Checked last, so that a node that closes meanwhile either refuses them or passes them on.
         has_all && !self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Takes over what the last process has [saved](Self::save).
-    pub fn restore(&self, list: &[u8], seed: u64) {
-        self.decode(list, seed).for_each(|(key, write, accepted)| self.add(key, write, accepted));
+    /// Takes over what the last process has [encoded](Self::encode).
+    pub fn restore(mut self: &Self, list: &[u8]) {
+        self.decode(list).for_each(|(key, cleanup)| self.add(key, cleanup));
     }
 
-    fn decode<'a>(
-        &self,
-        list: &'a [u8],
-        seed: u64,
-    ) -> impl Iterator<Item = (HashedKey<'a>, WriteId, Timestamp)> {
+    fn decode<'a>(&self, list: &'a [u8]) -> impl Iterator<Item = (&'a [u8], KeyCleanup)> + use<'a> {
         let now = self.clock.now();
         let cluster_now = self.store.versions().version_time(now);
-        HandedRemoval::read_list(list).map(move |HandedRemoval { key, write, accepted }| {
-            (HashedKey::new(seed, key), write, now - cluster_now.since(accepted))
-        })
+        HandedRemoval::read_list(list).map(
+            move |HandedRemoval { key, write, at, first_sent_ms }| {
+                // If the clocks have been set back since, the key must not stay hidden until they have caught up.
+                let ahead = at.since(cluster_now).min(HANDED_WAIT_MAX);
+                let at_ms = (now - cluster_now.since(at) + ahead).unix_ms();
+                let undo = |sent_ms: NonZeroU64| CleanupKind::Undo { first_sent_ms: sent_ms.get() };
+                let kind = first_sent_ms.map_or(CleanupKind::Removal, undo);
+                (key.bytes(), KeyCleanup { write: write.0, at_ms, kind })
+            },
+        )
     }
 
     #[cold]
@@ -294,9 +233,31 @@ impl PendingRemovals {
         }
         overflow
     }
+}
 
-    fn shard(&self, hash: KeyHash) -> MutexGuard<'_, BTreeMap<KeyHash, Removal>> {
-        self.shards[(hash.0 >> (u64::BITS - SHARDS.ilog2())) as usize].locked()
+impl CleanupList for &PendingRemovals {
+    #[inline]
+    fn is_clear(&self) -> bool {
+        self.is_empty()
+    }
+
+    fn inspect<R>(&self, look: impl FnOnce(&PendingList, &Orphans) -> R) -> R {
+        let lists = self.lists.locked();
+        look(&lists.pending, &lists.orphans)
+    }
+
+    fn change_orphans<R>(&mut self, change: impl FnOnce(&mut Orphans) -> R) -> R {
+        self.change(|lists| change(&mut lists.orphans))
+    }
+
+    fn add(&mut self, key: &[u8], cleanup: KeyCleanup) {
+        if !self.insert(key, cleanup) {
+            self.record_overflow();
+        }
+    }
+
+    fn finish(&mut self, key: &[u8], write: u64) {
+        self.change(|lists| lists.pending.finish(key, write));
     }
 }
 
@@ -315,77 +276,54 @@ mod tests {
         parts_of(&[NodeId(1)], &Arc::new(AtomicU64::new(START_MS)))
     }
 
-    fn key(text: &str) -> HashedKey<'_> {
-        HashedKey::new(0, Key::new(text.as_bytes()).unwrap())
+    fn tags_of(node: &ReplicationParts) -> Vec<WriteAttempt> {
+        let removals = &*node.removals;
+        let all = removals.inspect(|pending, _| pending.of_key(b"k").to_vec());
+        all.into_iter().map(|cleanup| removals.tag(cleanup).attempt).collect()
     }
 
-    fn removal_before(write: u64, accepted_ms: u64) -> WriteTag {
-        let created_before_ms = accepted_ms + REMOVAL_MARGIN_MS;
-        WriteTag { id: WriteId(write), attempt: WriteAttempt::Removal { created_before_ms } }
-    }
-
-    #[test]
-    fn a_key_waits_for_the_removal_of_its_latest_failed_write() {
-        let removals = &node().removals;
-        let hash = key("k").hash;
-        for (write, ms) in [(1, 0), (3, 20), (2, 10)] {
-            removals.add(key("k"), WriteId(write), START.after_ms(ms));
-        }
-        removals.finish(hash, WriteId(1));
-        assert_eq!(removals.tag_of(hash), Some(removal_before(3, START_MS + 20)));
-        removals.finish(hash, WriteId(3));
-        assert!(removals.is_empty() && removals.tag_of(hash).is_none());
-    }
-
-    #[test]
-    fn only_a_later_write_makes_a_removal_needless() {
-        let removals = &node().removals;
-        removals.add(key("k"), WriteId(1), START.after_ms(10));
-        for (accepted_ms, left) in [(9, 1), (10, 1), (11, 0)] {
-            removals.supersede(key("k").hash, START.after_ms(accepted_ms));
-            assert_eq!(removals.len(), left, "{accepted_ms}");
-        }
+    fn removal_before(accepted_ms: u64) -> WriteAttempt {
+        WriteAttempt::Removal { created_before_ms: accepted_ms + REMOVAL_MARGIN_MS }
     }
 
     #[test]
     fn a_removal_follows_the_clock_of_versions_when_that_jumps() {
         let node = node();
-        node.removals.add(key("k"), WriteId(1), START);
+        (&*node.removals).remove_later(b"k", 1, START);
         node.cluster_clock.observe_time(START_MS + 7001);
-        assert_eq!(node.removals.tag_of(key("k").hash), Some(removal_before(1, START_MS + 7000)));
-    }
-
-    #[test]
-    fn pages_show_each_key_once() {
-        let removals = &node().removals;
-        (0..100).for_each(|number| removals.add(key(&number.to_string()), WriteId(number), START));
-        let first = removals.page(None, 60);
-        let second = removals.page(Some(first[59].hash), 60);
-        let hashes: Vec<_> = first.iter().chain(&second).map(|removal| removal.hash).collect();
-        assert!(hashes.len() == 100 && hashes.is_sorted_by(|one, other| one < other));
+        assert_eq!(tags_of(&node), [removal_before(START_MS + 7000)]);
     }
 
     #[test]
     fn an_overflow_is_reported_until_a_flush() {
         let node = node();
-        let removals = &node.removals;
-        let fitting = BYTES_MIN as usize / (ENTRY_BYTES + 16);
-        for number in 0..fitting + 3 {
-            removals.add(key(&format!("{number:016}")), WriteId(1), START);
+        let mut removals = &*node.removals;
+        for number in 0..30_000 {
+            removals.remove_later(format!("{number:016}").as_bytes(), 1, START);
         }
-        assert_eq!((removals.len(), removals.dropped_unflushed()), (fitting, 3));
+        let dropped = 30_000 - removals.len() as u64;
+        assert!((1..5000).contains(&dropped) && removals.dropped_unflushed() == dropped);
         node.flushes.apply_floor(Version::end_of(START.after_ms(FLUSH_AHEAD_MS + 1)));
-        assert_eq!((removals.dropped(), removals.dropped_unflushed()), (3, 0));
+        assert_eq!((removals.dropped(), removals.dropped_unflushed()), (dropped, 0));
     }
 
     #[test]
-    fn a_node_inherits_removals_unless_it_stops_too() {
+    fn a_node_inherits_cleanups_unless_it_stops_too() {
         let [stopping, heir] = [node(), node()];
-        stopping.removals.add(key("k"), WriteId(1), START - Duration::from_secs(9));
-        let list = stopping.removals.save();
-        assert!(heir.removals.inherit(&list, 0));
-        assert_eq!(heir.removals.tag_of(key("k").hash), Some(removal_before(1, START_MS - 9000)));
+        let undo = CleanupKind::Undo { first_sent_ms: 7 };
+        let mut removals = &*stopping.removals;
+        removals.remove_later(b"k", 1, START - Duration::from_secs(9));
+        removals.add(b"k", KeyCleanup { write: 2, at_ms: START_MS + 900, kind: undo });
+        let list = removals.encode(usize::MAX);
+        assert!(heir.removals.inherit(&list));
+        assert_eq!(
+            tags_of(&heir),
+            [removal_before(START_MS - 9000), WriteAttempt::Undo { first_sent_ms: 7 }]
+        );
+        assert_eq!(heir.removals.encode(usize::MAX), list);
         heir.removals.close();
-        assert!(!heir.removals.inherit(&list, 0));
+        assert!(!heir.removals.inherit(&list));
+        removals.forget(&list);
+        assert!(removals.is_empty());
     }
 }

@@ -10,35 +10,6 @@ use ringcached_ring::KeyHash;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct WriteId(pub u64);
 
-impl WriteId {
-    /// The low bits are the position of the write in its batch.
-    const POSITION_BITS: u32 = 12;
-
-    /// The most writes that one batch has IDs for.
-    pub const POSITIONS: usize = 1 << Self::POSITION_BITS;
-
-    /// The first ID of the batch with this number.
-    #[inline]
-    #[must_use]
-    pub fn of_batch(batch: u64) -> Self {
-        Self(batch << Self::POSITION_BITS)
-    }
-
-    /// The ID at a position of the batch that begins with this one.
-    #[inline]
-    #[must_use]
-    pub fn at(self, position: usize) -> Self {
-        debug_assert!(position < Self::POSITIONS);
-        Self(self.0 | position as u64)
-    }
-
-    /// Whether this write comes later in the same batch.
-    #[must_use]
-    pub fn follows(self, other: Self) -> bool {
-        self.0 > other.0 && self.0 >> Self::POSITION_BITS == other.0 >> Self::POSITION_BITS
-    }
-}
-
 /// Names a forwarded write, and says why it is being sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct WriteTag {
@@ -64,8 +35,6 @@ pub enum WriteAttempt {
         /// When the first attempt that may have been executed was sent.
         first_sent_ms: u64,
     },
-    /// Fail unless it has taken effect. The operation is a plain delete, and is never executed.
-    Inquiry,
     /// The write has failed, and the operation is the plain delete that takes its place.
     Removal {
         /// An item that was created at this time or later is spared.
@@ -99,25 +68,11 @@ impl WriteAttempt {
         matches!(self, Self::Retry { .. })
     }
 
-    /// Whether this is a [removal](Self::Removal).
-    #[inline]
-    #[must_use]
-    pub fn is_removal(self) -> bool {
-        matches!(self, Self::Removal { .. })
-    }
-
     /// Whether this cleans up after a write that has failed. It is sent until it succeeds, and no client waits.
     #[inline]
     #[must_use]
     pub fn is_cleanup(self) -> bool {
         matches!(self, Self::Removal { .. } | Self::Undo { .. })
-    }
-
-    /// Whether the delete that is sent with it only concerns the item of one earlier write.
-    #[inline]
-    #[must_use]
-    pub fn spares_other_items(self) -> bool {
-        matches!(self, Self::Inquiry | Self::Undo { .. })
     }
 }
 
@@ -261,12 +216,5 @@ mod tests {
     fn a_list_that_is_cut_is_refused() {
         let count = |bytes| EncodedReceipt::read_list(&vec![0; bytes]).map(Iterator::count);
         assert_eq!([82, 81].map(count), [Ok(2), Err(DecodeError::Trailing)]);
-    }
-
-    #[test]
-    fn only_writes_of_one_batch_have_an_order() {
-        let [first, second] = [7, 8].map(WriteId::of_batch);
-        assert!(first.at(WriteId::POSITIONS - 1).follows(first.at(1)));
-        assert!(!first.follows(first) && !first.follows(first.at(1)) && !second.follows(first));
     }
 }

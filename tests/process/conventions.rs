@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Crates that do no I/O, and the outside crates that they may use. Every node must compute the same
 /// result with them, and a simulation must repeat from its seed.
-const PURE_CRATES: [(&str, &[&str]); 7] = [
+const PURE_CRATES: [(&str, &[&str]); 8] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "bincode", "itoa", "memchr", "xxhash-rust"]),
     ("namespace", &["thiserror"]),
@@ -14,6 +14,7 @@ const PURE_CRATES: [(&str, &[&str]); 7] = [
     ("wire", &["bincode", "bytes", "foca", "thiserror", "xxhash-rust"]),
     ("report", &["serde", "utoipa"]),
     ("forecast", &[]),
+    ("delivery", &["bincode", "bytes", "smallvec"]),
 ];
 
 /// Names through which the standard library has side effects, and the kind of each.

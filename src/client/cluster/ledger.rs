@@ -5,10 +5,10 @@
 //! a state file and an upgrade need no format of their own.
 
 use super::clock::ClockHistory;
-use super::pending::{KeyCleanup, PendingFlush, PendingList};
 use super::side::{NodeView, Sides};
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::{BorrowDecode, Encode};
+use ringcached_delivery::{CleanupList, KeyCleanup, Orphans, PendingFlush, PendingList};
 use ringcached_protocol::item::{Key, Timestamp};
 use std::mem;
 use tracing::warn;
@@ -29,6 +29,8 @@ pub(super) struct Ledger {
     pending: PendingList,
     /// What has to become pending if the client moves to another side.
     one_sided: PendingList,
+    /// They end with their batches, so a successor needs none of them.
+    orphans: Orphans,
     sides: Sides,
     clock: ClockHistory,
     /// The seed of the cluster's ring, once it is known.
@@ -105,7 +107,7 @@ impl Ledger {
         &mut self.clock
     }
 
-    pub(super) fn add(&mut self, list: List, key: &[u8], cleanup: KeyCleanup) {
+    pub(super) fn add_to(&mut self, list: List, key: &[u8], cleanup: KeyCleanup) {
         // A full list would otherwise cost a write to the journal for every request.
         let dropped = self.list_mut(list).dropped();
         if self.list_mut(list).add(key, cleanup) {
@@ -117,25 +119,6 @@ impl Ledger {
 
     pub(super) fn add_flush(&mut self, list: List, flush: PendingFlush, now: Timestamp) {
         self.commit(LedgerChange::AddFlush(list, flush), now);
-    }
-
-    /// Takes the cleanup of this write off the pending list.
-    pub(super) fn finish(&mut self, key: &[u8], write: u64) {
-        if self.pending.finish(key, write) {
-            self.log(&LedgerChange::Finish(key, write));
-        }
-    }
-
-    /// Drops the removal of a key after a write that has left nothing of the old value, unless the removal is
-    /// that of a later write.
-    #[inline]
-    pub(super) fn supersede(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
-        let is_older = |old: &&KeyCleanup| {
-            old.is_removal() && (old.write == write || old.at_ms < accepted.unix_ms())
-        };
-        if let Some(&older) = self.pending.of_key(key).iter().find(is_older) {
-            self.finish(key, older.write);
-        }
     }
 
     pub(super) fn finish_flush(&mut self, write: u64, now: Timestamp) {
@@ -335,6 +318,31 @@ impl Ledger {
     }
 }
 
+impl CleanupList for Ledger {
+    #[inline]
+    fn is_clear(&self) -> bool {
+        self.pending.is_empty() && self.orphans.is_empty()
+    }
+
+    fn inspect<R>(&self, look: impl FnOnce(&PendingList, &Orphans) -> R) -> R {
+        look(&self.pending, &self.orphans)
+    }
+
+    fn change_orphans<R>(&mut self, change: impl FnOnce(&mut Orphans) -> R) -> R {
+        change(&mut self.orphans)
+    }
+
+    fn add(&mut self, key: &[u8], cleanup: KeyCleanup) {
+        self.add_to(List::Pending, key, cleanup);
+    }
+
+    fn finish(&mut self, key: &[u8], write: u64) {
+        if self.pending.finish(key, write) {
+            self.log(&LedgerChange::Finish(key, write));
+        }
+    }
+}
+
 fn encode(value: &impl Encode, out: &mut Vec<u8>) {
     bincode::encode_into_std_write(value, out, CODEC).expect("a vector takes all bytes");
 }
@@ -364,7 +372,7 @@ mod tests {
     /// A batch in which `k` has failed at 1,000 ms, written 100 ms later at 5,000 ms of the shared clock.
     fn batch() -> Vec<u8> {
         let mut ledger = journaled();
-        ledger.add(List::Pending, b"k", KeyCleanup::removal(7, at(1000)));
+        ledger.add_to(List::Pending, b"k", KeyCleanup::removal(7, at(1000)));
         match ledger.take_update(at(1100), 5000) {
             Some(JournalUpdate::Append(batch)) => batch,
             other => panic!("{other:?}"),
@@ -384,7 +392,7 @@ mod tests {
     fn removals_for_another_cluster_are_dropped_but_newer_ones_are_not() {
         let mut successor = Ledger::default();
         successor.restore(&batch(), at(2000), None);
-        successor.add(List::Pending, b"new", KeyCleanup::removal(8, at(2001)));
+        successor.add_to(List::Pending, b"new", KeyCleanup::removal(8, at(2001)));
         successor.set_cluster(2, at(2002));
         successor.restore(&batch(), at(2003), None);
         let keys: Vec<_> = successor.pending().cleanups().map(|(key, _)| key).collect();
@@ -396,7 +404,7 @@ mod tests {
         let mut ledger = journaled();
         let view = NodeView { has_majority: true, serving: [(0, 1)].into(), ..NodeView::default() };
         assert!(ledger.record_write(&view, 1, at(0)) && !ledger.has_update());
-        ledger.add(List::Pending, b"k", KeyCleanup::removal(7, at(0)));
+        ledger.add_to(List::Pending, b"k", KeyCleanup::removal(7, at(0)));
         ledger.finish(b"k", 7);
         assert_eq!(ledger.take_update(at(0), 0), Some(JournalUpdate::Replace(Vec::new())));
     }
@@ -405,7 +413,7 @@ mod tests {
     fn a_journal_that_outgrows_its_lists_is_compacted() {
         let mut ledger = journaled();
         let is_compacted = |write| {
-            ledger.add(List::Pending, &[b'k'; 200], KeyCleanup::removal(write, at(write)));
+            ledger.add_to(List::Pending, &[b'k'; 200], KeyCleanup::removal(write, at(write)));
             matches!(ledger.take_update(at(write), 0), Some(JournalUpdate::Replace(_)))
         };
         assert!((0..JOURNAL_SLACK_BYTES as u64 / 200).any(is_compacted));

@@ -3,17 +3,15 @@
 //!
 //! | concern | module |
 //! |---|---|
-//! | a caller's requests and their answers | `requests` |
-//! | retries, deadlines, flushes and failed writes | `dispatch` |
+//! | the batches and flushes that are under way | `dispatch` |
 //! | which node gets a request | `peers`, `hot` |
 //! | which nodes to trust in a partition | `side` |
 //! | one node's links, clock and silence | `peer` |
-//! | what has yet to be removed | `pending` |
 //! | what has to outlive the process | `ledger` |
 //! | sockets and timers | `link`, `tasks` |
 //! | the commands of [`Client`](crate::Client) | `running` |
 //!
-//! All state is behind one lock, which is never held while anything waits.
+//! Retries, hedges, deadlines and cleanups are those of [`ringcached_delivery`]. All state is behind one lock, which is never held while anything waits.
 
 mod clock;
 mod dispatch;
@@ -22,18 +20,13 @@ mod ledger;
 mod link;
 mod peer;
 mod peers;
-mod pending;
-mod requests;
 mod running;
 mod side;
 mod tasks;
 
-pub use dispatch::{
-    BatchPace, Dispatch, DispatchCounts, DispatchPolicy, FlushOutcome, LinkInput, TICK_MS,
-};
+pub use dispatch::{Dispatch, DispatchCounts, DispatchPolicy, FlushOutcome, LinkInput, TICK_MS};
 pub use ledger::JournalUpdate;
 pub use peer::LinkKind;
-pub use requests::{AnsweredValue, ReplyRoom, RequestAnswer, RequestSet};
 pub(crate) use running::RunningCluster;
 
 use crate::node::{ByteStream, Options, ServerNode};
@@ -42,6 +35,7 @@ use crate::ring::ClusterRing;
 use crate::{ClientBuilder, ClientError};
 use bincode::{Decode, Encode};
 use peer::NodePeer;
+use ringcached_delivery::{BatchPace, RequestSet};
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::mux::{MuxRequest, NodeLimits};
 use ringcached_ring::{Ring, ZoneId};

@@ -24,6 +24,9 @@ const QUIET_MS: u64 = 10;
 /// to schedule a thread.
 const SILENT_MS: u64 = 40;
 
+/// A node's longest pause is remembered for this long.
+const PAUSE_REMEMBERED_MS: u64 = 2000;
+
 /// What a node has said no longer counts after it has been silent for this long.
 const ABSENT_MS: u64 = 1000;
 
@@ -243,6 +246,10 @@ pub(super) struct OpenContact {
     /// When anything last arrived, or the links were last seen idle.
     quiet_since: Timestamp,
     silence_ms: u64,
+    /// The longest silence that has ended lately, and when.
+    longest_pause: (u64, Timestamp),
+    /// The silence that is usual in the cluster at present, and so says nothing about this node.
+    tolerated_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -325,7 +332,9 @@ impl NodePeer {
     /// Whether the node answers promptly.
     #[inline]
     pub(super) fn is_responsive(&self) -> bool {
-        self.open().is_some_and(|open| open.silence_ms <= SILENT_MS + 2 * open.round_trip_ms)
+        self.open().is_some_and(|open| {
+            open.silence_ms <= open.tolerated_ms.max(SILENT_MS + 2 * open.round_trip_ms)
+        })
     }
 
     /// Whether the node has requests, and is silent or cannot execute them.
@@ -393,7 +402,15 @@ impl NodePeer {
 
 impl OpenContact {
     pub(super) fn new(node: NodeId, now: Timestamp) -> Self {
-        Self { node, clock: None, round_trip_ms: 0, quiet_since: now, silence_ms: 0 }
+        Self {
+            node,
+            clock: None,
+            round_trip_ms: 0,
+            quiet_since: now,
+            silence_ms: 0,
+            longest_pause: (0, now),
+            tolerated_ms: 0,
+        }
     }
 
     pub(super) fn node(&self) -> NodeId {
@@ -408,10 +425,23 @@ impl OpenContact {
         self.silence_ms
     }
 
+    /// The longest silence after which the node has answered again lately.
+    pub(super) fn longest_pause_ms(&self, now: Timestamp) -> u64 {
+        let (ms, ended) = self.longest_pause;
+        if now < ended.after_ms(PAUSE_REMEMBERED_MS) { ms } else { 0 }
+    }
+
+    pub(super) fn tolerate_silence(&mut self, ms: u64) {
+        self.tolerated_ms = ms;
+    }
+
     /// Records that something has arrived. Returns whether the node had been absent.
     #[inline]
     pub(super) fn hear(&mut self, now: Timestamp) -> bool {
         self.quiet_since = now;
+        if self.silence_ms > 0 && self.silence_ms >= self.longest_pause_ms(now) {
+            self.longest_pause = (self.silence_ms, now);
+        }
         std::mem::take(&mut self.silence_ms) >= ABSENT_MS
     }
 

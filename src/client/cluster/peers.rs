@@ -4,9 +4,11 @@ use super::hot::HotReads;
 use super::peer::{NodeContact, NodePeer, OpenContact};
 use super::side::{NodeView, Sides};
 use crate::ring::ClusterRing;
+use ringcached_delivery::PeerId;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NodeId, ZoneId};
 use slab::Slab;
+use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -224,6 +226,23 @@ impl NodePeers {
         self.side = side.or(self.side.take());
     }
 
+    /// Raises the silence after which a node is avoided, up to `limit_ms`, if most nodes keep pausing for about as long.
+    ///
+    /// That happens when they are overloaded or at a CPU limit. Another node would be no quicker then, and has to
+    /// forward the request to the silent one, so each hedge would add to the load that has caused it. A single node
+    /// that pauses changes nothing, and neither does an outage, whose pauses are beyond the limit.
+    pub(super) fn adapt_to_pauses(&mut self, limit_ms: u64, now: Timestamp) {
+        let pauses =
+            self.usable().filter_map(NodePeer::open).map(|open| open.longest_pause_ms(now));
+        let mut pauses: SmallVec<[u64; 32]> =
+            pauses.map(|ms| if ms > limit_ms { 0 } else { ms }).collect();
+        let middle = pauses.len().saturating_sub(1) / 2;
+        let median_ms = if pauses.is_empty() { 0 } else { *pauses.select_nth_unstable(middle).1 };
+        for open in self.iter_mut().filter_map(NodePeer::open_mut) {
+            open.tolerate_silence((2 * median_ms).min(limit_ms));
+        }
+    }
+
     /// The best responsive peer for a request, apart from the `avoided` ones. Any node forwards what it
     /// cannot execute, so this only decides the cost.
     #[inline]
@@ -231,9 +250,10 @@ impl NodePeers {
         &mut self,
         key: &[u8],
         kind: RouteKind,
-        avoided: &[usize],
+        avoided: &[PeerId],
     ) -> Option<usize> {
-        let is_fit = |peer: &usize| !avoided.contains(peer) && self.all[*peer].is_responsive();
+        let is_fit =
+            |peer: &usize| !avoided.contains(&(*peer as PeerId)) && self.all[*peer].is_responsive();
         let mut is_hot = false;
         let mut in_zone = None;
         let mut first = None;

@@ -1,6 +1,6 @@
 //! Executes the meta commands of a [`Client`](crate::Client) in a cluster.
 
-use super::{AnsweredValue, BatchPace, ClusterClient, ReplyRoom, RequestAnswer, RequestSet};
+use super::ClusterClient;
 use crate::ClientError;
 use crate::commands::Repeat;
 use crate::node::Options;
@@ -8,6 +8,7 @@ use crate::reply::{MetaReply, ReplyStatus};
 use crate::request::WireKey;
 use crate::ring::ClusterRing;
 use bytes::Bytes;
+use ringcached_delivery::{BatchPace, ReplyRoom, RequestAnswer, RequestSet, Value};
 use ringcached_protocol::item::{Failure, Op, Outcome, Request, Response, Ttl};
 use ringcached_protocol::memcache::text::reply;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
@@ -131,11 +132,7 @@ fn push(requests: &mut RequestSet, command: &[u8], room: ReplyRoom) -> Result<()
 }
 
 /// The reply that a node would give to the meta command.
-fn meta_reply(
-    request: &Request<'_>,
-    response: &Response,
-    value: Option<AnsweredValue<'_>>,
-) -> MetaReply {
+fn meta_reply(request: &Request<'_>, response: &Response, value: Option<Value<'_>>) -> MetaReply {
     let refused =
         |line: &[u8]| ReplyStatus::Refused(String::from_utf8_lossy(line.trim_ascii_end()).into());
     let mut reply = MetaReply::default();
@@ -156,8 +153,8 @@ fn meta_reply(
         Outcome::TooLarge | Outcome::NoRoom => reply.status = refused(reply::NO_ROOM),
     }
     match value {
-        Some(AnsweredValue::Short(value)) => reply.value = Some(Bytes::copy_from_slice(value)),
-        Some(AnsweredValue::Long(value)) => reply.value = Some(value.clone()),
+        Some(Value::Small(value)) => reply.value = Some(Bytes::copy_from_slice(value)),
+        Some(Value::Large(value)) => reply.value = Some(value.clone()),
         None => {}
     }
     if let Some(item) = response.item {

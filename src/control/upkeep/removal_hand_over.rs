@@ -5,7 +5,7 @@ use crate::effects::EffectQueue;
 use crate::timing::PATIENCE;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{PendingRemovals, Removal};
+use ringcached_replication::PendingRemovals;
 use ringcached_ring::NodeId;
 use ringcached_wire::HANDED_REMOVALS_MAX;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ pub(crate) struct RemovalHandOver {
     /// They take turns, so that no list overflows. One that fails is not asked again.
     heirs: VecDeque<NodeId>,
     until: Timestamp,
-    sent: Option<(NodeId, Vec<Removal>, Answers)>,
+    sent: Option<(NodeId, Vec<u8>, Answers)>,
 }
 
 impl RemovalHandOver {
@@ -36,9 +36,7 @@ impl RemovalHandOver {
             self.sent.take_if(|(.., answers)| answers.is_complete())
             && answers.is_accepted()
         {
-            for removal in page {
-                removals.finish(removal.key().hash, removal.write());
-            }
+            removals.forget(&page);
             self.heirs.push_back(heir);
         }
         if self.sent.is_none()
@@ -46,8 +44,8 @@ impl RemovalHandOver {
             && now < self.until
             && let Some(heir) = self.heirs.pop_front()
         {
-            let page = removals.page(None, HANDED_REMOVALS_MAX);
-            let call = ControlCall::HandOverRemovals(removals.encode(&page));
+            let page = removals.encode(HANDED_REMOVALS_MAX);
+            let call = ControlCall::HandOverRemovals(page.clone());
             self.sent = Some((heir, page, out.call(vec![heir], call, now)));
         }
         self.sent.is_none()

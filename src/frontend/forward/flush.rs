@@ -1,11 +1,13 @@
 //! Takes a flush to the other nodes. Those that are down learn of it when they return.
 
-use super::dispatcher::Dispatcher;
-use super::retry::wait_until;
+use super::BatchTerms;
+use super::waiting::{retry_pause_ms, sleep_ms, until_deadline};
 use ringcached_calls::CallOutcome;
 use ringcached_protocol::item::Version;
-use ringcached_replication::{FlushOrder, Flushes};
+use ringcached_replication::{FlushOrder, Flushes, Worker};
 use ringcached_ring::NodeId;
+use std::future::poll_fn;
+use std::task::Poll;
 
 /// See [`Flushes`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -14,35 +16,36 @@ enum FlushRound {
     Final,
 }
 
-/// Returns once all live nodes have applied a flush, and no other node has a read lease.
-pub(super) async fn flush_others(
-    dispatcher: &Dispatcher,
+/// Returns true once all live nodes have applied a flush, and no other node has a read lease, or false at the deadline.
+/// It must not be polled during a batch of the worker.
+pub(crate) async fn flush_others(
+    worker: &Worker,
     flushes: &Flushes,
     mut order: FlushOrder,
-) {
-    let worker = dispatcher.worker();
-    run_round(dispatcher, flushes, &mut order, FlushRound::Proposal).await;
-    run_round(dispatcher, flushes, &mut order, FlushRound::Final).await;
-    while worker.router().has_absent_reader() {
-        dispatcher.clock().pause().await;
-    }
+    terms: BatchTerms,
+) -> bool {
+    let rounds = async {
+        run_round(worker, flushes, &mut order, FlushRound::Proposal).await;
+        run_round(worker, flushes, &mut order, FlushRound::Final).await;
+        while worker.router().has_absent_reader() {
+            sleep_ms(worker, retry_pause_ms(worker)).await;
+        }
+    };
+    until_deadline(worker, terms, rounds).await.is_some()
 }
 
 /// Calls each other node until it agrees or is down.
-async fn run_round(
-    dispatcher: &Dispatcher,
-    flushes: &Flushes,
-    order: &mut FlushOrder,
-    round: FlushRound,
-) {
-    let worker = dispatcher.worker();
+async fn run_round(worker: &Worker, flushes: &Flushes, order: &mut FlushOrder, round: FlushRound) {
     let mut nodes: Vec<NodeId> = worker.router().view(|view| view.nodes().to_vec());
-    nodes.retain(|&node| node != dispatcher.me());
+    nodes.retain(|&node| node != worker.router().me());
     loop {
         nodes.retain(|&node| worker.router().is_live(node));
         let proposal = (round == FlushRound::Proposal).then(|| flushes.proposal(order));
         let calls = flushes.send(order, proposal, &nodes);
-        wait_until(|waker| calls.is_over(waker)).await;
+        poll_fn(
+            |context| if calls.is_over(context.waker()) { Poll::Ready(()) } else { Poll::Pending },
+        )
+        .await;
         for (call, node) in (0..).zip(std::mem::take(&mut nodes)) {
             match calls.take(call) {
                 Some(CallOutcome::Accepted) => {}
@@ -56,6 +59,6 @@ async fn run_round(
         if !nodes.iter().any(|&node| worker.router().is_live(node)) {
             return;
         }
-        dispatcher.clock().pause().await;
+        sleep_ms(worker, retry_pause_ms(worker)).await;
     }
 }

@@ -1,30 +1,62 @@
 //! Brings the items that a batch needs over from the old fleet, before its requests are executed. They
 //! then find them as if they had always been here, whether they read, count or compare.
 
-use super::dispatcher::Dispatcher;
-use super::{DeferredRequests, Forwarding};
+use super::waiting::sleep_ms;
+use super::{Forwarding, RouteState};
 use ringcached_client::internal::{RemoteItem, RemoteServer};
+use ringcached_delivery::{ReplyRoom, RequestSet};
 use ringcached_protocol::item::{
     Expiry, Get, HashedKey, Op, Outcome, Request, StoreMode, StoreOp, Wanted,
 };
-use ringcached_remotes::{Remotes, look_up};
+use ringcached_remotes::look_up;
 use ringcached_replication::{BATCH_BYTES_HIGH, Worker};
 use ringcached_store::Store;
-use std::future::poll_fn;
+use std::collections::BTreeSet;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// The bytes of values that one server may send for one batch, unless one item may have more.
 const ROOM_BYTES: usize = 8 << 20;
 
-/// Imports what the old fleet has for the keys of a batch that have no item.
-pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
-    let worker = dispatcher.worker();
+/// The most imports that are sent together.
+const IMPORTS_HIGH: usize = 256;
+
+/// Begins to import what the old fleet has for the keys of these requests that have no item. Returns none if no request
+/// depends on that.
+#[cold]
+pub(super) fn begin(
+    worker: &Rc<Worker>,
+    requests: &RequestSet<RouteState>,
+) -> Option<Pin<Box<dyn Future<Output = ()>>>> {
+    let mut probes = RequestSet::default();
+    probes.reset(requests.parsed_at());
+    let mut keys = BTreeSet::new();
+    for number in (0..requests.len()).filter(|&number| !requests.is_answered(number)) {
+        let request = requests.request(number);
+        if depends_on_old_item(&request) && keys.insert(request.key.hash) {
+            let op = Op::Get(Get { unseen: true, ..Get::default() });
+            probes.push(
+                &Request { key: request.key, op, wanted: Wanted::NOTHING },
+                None,
+                ReplyRoom::Shared,
+            );
+        }
+    }
+    let worker = Rc::clone(worker);
+    (!probes.is_empty()).then(|| Box::pin(async move { fill(&worker, probes).await }) as _)
+}
+
+async fn fill(worker: &Rc<Worker>, probes: RequestSet<RouteState>) {
+    let remotes = worker.remotes();
     let sources = remotes.sources();
     if sources.is_empty() {
         return;
     }
-    let missing = missing_keys(dispatcher).await;
+    let probes = Forwarding::new(worker).execute(probes).await;
+    let is_missing = |&number: &usize| probes.outcome(number) == Some(Outcome::NotFound);
+    let missing = (0..probes.len()).filter(is_missing);
+    let missing: Vec<HashedKey<'_>> = missing.map(|number| probes.request(number).key).collect();
     if missing.is_empty() {
         return;
     }
@@ -32,7 +64,7 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
     let since = sources.iter().map(|source| remotes.lookup_version(source.target(), now)).min();
     let keys: Vec<&[u8]> = missing.iter().map(|key| key.bytes()).collect();
     let room_bytes = ROOM_BYTES.max(worker.store().item_bytes_max());
-    let sleep = |time: Duration| dispatcher.clock().sleep_ms(time.as_millis() as u64);
+    let sleep = |time: Duration| sleep_ms(worker, time.as_millis() as u64);
     let items = look_up(&sources, &keys, room_bytes, sleep).await;
     let bytes = items.iter().flatten().map(|item| item.value.len()).sum();
     worker.counters().lookups.add(keys.len() as u64);
@@ -42,7 +74,8 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
     // One message holds no more than a batch of a client does.
     loop {
         let now = worker.clock().now();
-        let mut imports = DeferredRequests::new(now, worker.next_write_ids());
+        let mut imports = RequestSet::default();
+        imports.reset(now);
         for (&key, RemoteItem { flags, ttl, value }) in found.by_ref() {
             let expiry = ttl.map_or(Expiry::Never, |ttl| {
                 Expiry::after(ttl.as_secs().try_into().unwrap_or(u32::MAX), now)
@@ -54,17 +87,22 @@ pub(super) async fn fill(dispatcher: &Dispatcher, remotes: &Remotes) {
                 ..write
             });
             if Store::item_bytes(key.key, value.len()) <= worker.store().item_bytes_max() {
-                imports.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
+                imports.push(
+                    &Request { key, op, wanted: Wanted::NOTHING },
+                    None,
+                    ReplyRoom::Shared,
+                );
             }
-            if imports.bytes() >= BATCH_BYTES_HIGH {
+            if imports.payload_bytes() >= BATCH_BYTES_HIGH || imports.len() >= IMPORTS_HIGH {
                 break;
             }
         }
-        if imports.len() == 0 {
+        if imports.is_empty() {
             return;
         }
-        let outcomes = execute(worker, imports).await;
-        let stored = outcomes.into_iter().filter(|&outcome| outcome == Some(Outcome::Stored));
+        let imports = Forwarding::new(worker).execute(imports).await;
+        let stored =
+            (0..imports.len()).filter(|&number| imports.outcome(number) == Some(Outcome::Stored));
         worker.counters().lookups_imported.add(stored.count() as u64);
     }
 }
@@ -79,33 +117,4 @@ pub(crate) fn depends_on_old_item(request: &Request<'_>) -> bool {
         Op::Arithmetic(_) | Op::Touch(_) => true,
     };
     depends && RemoteServer::can_name(request.key.bytes())
-}
-
-async fn missing_keys(dispatcher: &Dispatcher) -> Vec<HashedKey<'_>> {
-    let requests = dispatcher.requests();
-    let firsts = requests.open_keys().map(|key| requests.get(key.first()));
-    let keys: Vec<HashedKey<'_>> =
-        firsts.filter(depends_on_old_item).map(|request| request.key).collect();
-    let mut probes =
-        DeferredRequests::new(requests.parsed_at(), dispatcher.worker().next_write_ids());
-    for &key in &keys {
-        let op = Op::Get(Get { unseen: true, ..Get::default() });
-        probes.push(&Request { key, op, wanted: Wanted::NOTHING }, None);
-    }
-    let outcomes = execute(dispatcher.worker(), probes).await;
-    let missing =
-        keys.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome == Some(Outcome::NotFound));
-    missing.map(|(key, _)| key).collect()
-}
-
-/// The outcome of each request, or none where it has failed. None of them may want a value.
-async fn execute(worker: &Rc<Worker>, requests: DeferredRequests) -> Vec<Option<Outcome>> {
-    let count = requests.len();
-    if count == 0 {
-        return Vec::new();
-    }
-    let mut forwarding = Forwarding::on_its_own(worker, requests);
-    poll_fn(|context| forwarding.poll(context.waker())).await;
-    let outcome = |_| Some(forwarding.take_next()?.1.result().ok()?.0.outcome);
-    (0..count).map(outcome).collect()
 }

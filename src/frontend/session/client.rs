@@ -1,5 +1,6 @@
 //! The client of a session, as its commands see it.
 
+use super::waiting::SpareBatches;
 use crate::front_end::{FrontEnd, ThreadFrontEnd};
 use ringcached_access::{GateClient, Rights, Users};
 use ringcached_connections::{ClientAddress, ConnectionRecord, Output};
@@ -37,6 +38,11 @@ impl<'a> ClientContext<'a> {
     #[inline]
     pub(super) fn front(self) -> &'a FrontEnd {
         &self.thread.front
+    }
+
+    #[inline]
+    pub(super) fn spare_batches(self) -> &'a SpareBatches {
+        &self.thread.spare_batches
     }
 
     #[inline]

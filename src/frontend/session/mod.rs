@@ -6,14 +6,14 @@
 //! more until its replies are out. Commands that concern no item are in [`admin`].
 
 pub(crate) mod admin;
+mod answers;
 pub(crate) mod batch;
 mod client;
 mod detached;
-mod gaps;
 mod mux;
 mod sink;
 mod timing;
-mod waiting;
+pub(crate) mod waiting;
 
 use crate::front_end::ThreadFrontEnd;
 use crate::settings::Binding;
@@ -25,6 +25,7 @@ use mux::{MuxClient, MuxSession};
 use ringcached_connections::{
     ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause, Pressure, Progress,
 };
+use ringcached_delivery::BatchPace;
 use ringcached_pipeline::{LateWrites, RequestReader};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_protocol::memcache::Protocol;
@@ -134,6 +135,17 @@ impl ConnectionHandler for Session {
         self.input.late.record_pause(pause, deadline);
     }
 
+    #[inline]
+    fn watches_for_hang_up(&self) -> bool {
+        self.input.waiting.as_ref().is_some_and(|waiting| waiting.has_awaited_write())
+    }
+
+    fn client_hung_up(&mut self, _: bool) {
+        if let Some(waiting) = &mut self.input.waiting {
+            waiting.hang_up();
+        }
+    }
+
     fn request_bytes(&self, input: &[u8]) -> Option<usize> {
         if self.mux().is_some() {
             let frame = MuxFrame::<MuxRequest<'_>>::parse(input).ok()??;
@@ -171,11 +183,9 @@ impl ConnectionHandler for Session {
                 let sink = &mut NodeSink::new(&mut batch, out, &mut state.unfinished);
                 state.reader.read_batch(input, sink)
             };
-            if state.is_overdue {
-                batch.mark_overdue();
-                state.is_overdue = next == Next::Write && used < input.len();
-            }
-            Progress { used, next: state.end_batch(batch, timer, requests, next, out) }
+            let then = state.end_batch(batch, timer, requests, next, out);
+            state.is_overdue &= next == Next::Write && used < input.len();
+            Progress { used, next: then }
         };
         if state.waiting.is_some() {
             next = state.write_waiting(client, &input[used..], out);
@@ -355,12 +365,13 @@ impl InputState {
         next: Next,
         out: &mut Output,
     ) -> Next {
-        let Some(mut waiting) = batch.end() else {
+        let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
+        let Some(mut waiting) = batch.end(pace) else {
             timer.finish(self.reader.protocol(), requests);
             return next;
         };
-        let timer = timer.begin_wait(self.reader.protocol(), requests, waiting.gaps());
-        waiting.hold_back(out.take_rest(), timer, next);
+        let timer = timer.begin_wait(self.reader.protocol(), requests, waiting.requests());
+        waiting.hold_back(out, timer, next);
         self.waiting = Some(waiting);
         Next::Wait
     }
@@ -373,7 +384,9 @@ impl InputState {
             ControlFlow::Break(next) => next,
         };
         self.is_overdue |= waiting.has_timed_out() && !rest.is_empty();
-        self.waiting = None;
+        if let Some(waiting) = self.waiting.take() {
+            waiting.recycle(client);
+        }
         // Requests that have already arrived are handled once these replies are out.
         if next == Next::Read && !rest.is_empty() { Next::Write } else { next }
     }

@@ -12,6 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringcached_access::Gate;
 use ringcached_cluster::{ClusterSide, ClusterView, MemberFacts, SideMember};
 use ringcached_connections::{Next, Output, Pressure, Progress};
+use ringcached_delivery::BatchPace;
 use ringcached_protocol::item::{
     Delete, Failure, HashedKey, KEY_BYTES_MAX, Op, Request, Timestamp, Wanted,
 };
@@ -25,7 +26,6 @@ use ringcached_store::{SharedValue, Store};
 use ringcached_wire::{WriteAttempt, WriteId, WriteTag};
 use std::mem;
 use std::num::NonZeroU32;
-use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -208,16 +208,23 @@ impl MuxSession {
 
     fn write_ready(&mut self, client: ClientContext<'_>, out: &mut Output) {
         let mut ready = mem::take(&mut self.ready);
-        for (mut batch, bytes) in ready.drain(..) {
+        for (batch, bytes) in ready.drain(..) {
             self.held_bytes -= bytes;
-            if batch.write(client, out).is_continue() {
-                self.set_aside(batch);
-            }
+            self.write_batch(batch, client, out);
         }
         self.ready = ready;
     }
 
-    fn set_aside(&mut self, batch: Box<WaitingBatch>) {
+    /// Writes the replies that a batch has, and sets it aside if there are going to be more.
+    fn write_batch(
+        &mut self,
+        mut batch: Box<WaitingBatch>,
+        client: ClientContext<'_>,
+        out: &mut Output,
+    ) {
+        if batch.write(client, out).is_break() {
+            return batch.recycle(client);
+        }
         let bytes = size_of::<WaitingBatch>() + batch.held();
         self.held_bytes += bytes;
         self.waiting.push(SetAside(Some((batch, bytes))));
@@ -301,7 +308,7 @@ impl MuxSession {
             MuxRequest::Flush(_) => return refuse_frame(client),
         };
         if !item.joins_previous {
-            if batch.has_work_for_others() {
+            if batch.has_deferred() {
                 return Step::FlushReplies(0);
             }
             out.append(&mut self.replies);
@@ -312,15 +319,13 @@ impl MuxSession {
         if body.is_none() && frame.body_len <= BUFFERED_BODY_BYTES_MAX && !is_too_large {
             return Step::Partial;
         }
-        if let Some(MuxAttempt::Removal { .. } | MuxAttempt::Undo { .. }) =
-            item.write.map(|write| write.attempt)
-        {
-            item.op = Op::Delete(Delete::default());
-            item.wanted = Wanted::NOTHING;
-        }
+        restrict_if_cleanup(&mut item);
         let request = request_of(client, &item, b"");
         if request.reads() == item.write.is_some() || !item.op.value().is_empty() {
             return refuse_frame(client);
+        }
+        if batch.conflicts_with(&request) {
+            return Step::FlushReplies(0);
         }
         if let Some(refusal) =
             gate.and_then(|gate| check_item(client, gate, &request, &mut item, skip, out))
@@ -349,7 +354,7 @@ impl MuxSession {
         used: usize,
         out: &mut Output,
     ) -> Step {
-        if batch.has_work_for_others() {
+        if batch.has_deferred() {
             return Step::FlushReplies(0);
         }
         out.append(&mut self.replies);
@@ -372,15 +377,13 @@ impl MuxSession {
 
     fn end_batch(&mut self, batch: RequestBatch<'_>, timer: BatchTimer<'_>, out: &mut Output) {
         let client = batch.client();
-        let Some(mut waiting) = batch.end() else {
+        let Some(mut waiting) = batch.end(BatchPace::Usual) else {
             timer.finish(Protocol::Text, SLOW_LOG_COMMAND);
             return out.append(&mut self.replies);
         };
-        let timer = timer.begin_wait(Protocol::Text, SLOW_LOG_COMMAND, waiting.gaps());
-        waiting.hold_back(self.replies.take_rest(), timer, Next::Read);
-        if let ControlFlow::Continue(_) = waiting.write(client, out) {
-            self.set_aside(waiting);
-        }
+        let timer = timer.begin_wait(Protocol::Text, SLOW_LOG_COMMAND, waiting.requests());
+        waiting.hold_back(&mut self.replies, timer, Next::Read);
+        self.write_batch(waiting, client, out);
     }
 }
 
@@ -401,8 +404,8 @@ fn serve(
         let request = &request_of(client, item, value);
         let format = &ReplyFormat::Mux(format);
         match item.write.map(|write| tag_of(write, cluster_now(client))) {
-            None => batch.serve(request, format, None, out),
-            Some(tag) => batch.serve_tagged(request, tag, format, shared, out),
+            None => _ = batch.serve(request, format, None, out),
+            Some(tag) => batch.relay(request, tag, format, shared, out),
         }
     });
 }
@@ -422,8 +425,8 @@ fn serve_by(
         return format.write(MuxResult::Late, out.bytes());
     }
     client.worker().mark_requests_fresh();
+    batch.relay_until(client.now().after_ms(left_ms.min(client.worker().rpc().deadline_ms())));
     serve(batch, out);
-    batch.end_by(client.now().after_ms(left_ms.min(client.worker().rpc().deadline_ms())));
 }
 
 #[cold]
@@ -449,6 +452,17 @@ fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Outp
     };
     head.write_head(body.len(), out.bytes());
     out.bytes().append(&mut body);
+}
+
+/// A cleanup is a plain delete, whatever its frame says.
+#[inline]
+fn restrict_if_cleanup(item: &mut MuxItem<'_>) {
+    if let Some(MuxAttempt::Removal { .. } | MuxAttempt::Undo { .. }) =
+        item.write.map(|write| write.attempt)
+    {
+        item.op = Op::Delete(Delete::default());
+        item.wanted = Wanted::NOTHING;
+    }
 }
 
 fn request_of<'a>(client: ClientContext<'_>, item: &MuxItem<'a>, value: &'a [u8]) -> Request<'a> {
@@ -520,7 +534,7 @@ fn tag_of(MuxWrite { id, attempt }: MuxWrite, now: Timestamp) -> WriteTag {
             WriteAttempt::Undo { first_sent_ms: first_sent_ms.min(now_ms) }
         }
     };
-    WriteTag { id: WriteId::of_batch(id), attempt }
+    WriteTag { id: WriteId(id), attempt }
 }
 
 fn cluster_now(client: ClientContext<'_>) -> Timestamp {

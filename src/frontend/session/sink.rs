@@ -9,7 +9,7 @@ use ringcached_access::Gate;
 use ringcached_connections::Output;
 use ringcached_pipeline::RequestSink;
 use ringcached_protocol::item::{Failure, HashedKey, Request, Timestamp};
-use ringcached_protocol::memcache::binary::BinaryRequest;
+use ringcached_protocol::memcache::binary::{BinaryRequest, Verb};
 use ringcached_protocol::memcache::text::AdminCommand;
 use ringcached_protocol::memcache::{ReplyFormat, Step, ValueFormat};
 use ringcached_replication::Dialect;
@@ -40,7 +40,6 @@ impl<'s, 'a> NodeSink<'s, 'a> {
         let unfinished = match sequel {
             Sequel::Continue => return Step::Done(used),
             Sequel::EndBatch => return Step::FlushReplies(used),
-            Sequel::RepeatInNextBatch => return Step::FlushReplies(0),
             Sequel::Close => return Step::Close(used),
             Sequel::Watch(watcher) => Unfinished::Watch(watcher),
             Sequel::Multiplex => {
@@ -113,14 +112,12 @@ impl<'a> RequestSink for NodeSink<'_, 'a> {
         format: &ReplyFormat<'_>,
         large_value: Option<&SharedValue>,
     ) -> bool {
-        self.batch.serve(request, format, large_value, self.out);
-        true
+        self.batch.serve(request, format, large_value, self.out)
     }
 
     #[inline]
     fn add_get(&mut self, key: HashedKey<'_>, format: ValueFormat) -> bool {
-        self.batch.serve_get(key, format, self.out);
-        true
+        self.batch.serve_get(key, format, self.out)
     }
 
     fn await_large_value(&mut self, head: Vec<u8>) {
@@ -137,6 +134,10 @@ impl<'a> RequestSink for NodeSink<'_, 'a> {
         line: &[u8],
         gate: Option<&Gate>,
     ) -> Step {
+        // A command such as `stats` or `flush_all` has to see the effect of the requests before it.
+        if self.batch.has_deferred() {
+            return Step::FlushReplies(0);
+        }
         let sequel = admin::text(self.batch, gate, command, self.out);
         self.follow(sequel, line.len())
     }
@@ -147,6 +148,10 @@ impl<'a> RequestSink for NodeSink<'_, 'a> {
         packet: &[u8],
         gate: Option<&Gate>,
     ) -> Step {
+        // A `noop` only ends a pipeline of quiet requests, and would cost each a second write to the socket.
+        if self.batch.has_deferred() && request.verb != Verb::Noop {
+            return Step::FlushReplies(0);
+        }
         let sequel = admin::binary(self.batch, gate, request, self.out);
         self.follow(sequel, packet.len())
     }

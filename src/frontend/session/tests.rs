@@ -6,8 +6,9 @@ use crate::node_commands::{CertificateRefresh, NodeCommands, ShutdownMode};
 use crate::settings::SessionSettings;
 use futures_util::FutureExt;
 use ringcached_access::{RateLimits, RequestsPerS};
+use ringcached_delivery::{CleanupKind, CleanupList, KeyCleanup};
 use ringcached_links::Link;
-use ringcached_protocol::item::{Delete, Key, Op, Outcome, Response, Timestamp, Wanted};
+use ringcached_protocol::item::{Delete, Failure, Key, Op, Outcome, Response, Timestamp, Wanted};
 use ringcached_protocol::memcache::{ItemRequest, StatsWriter};
 use ringcached_protocol::mux::{MuxAttempt, MuxItem, MuxRequest, MuxWrite};
 use ringcached_replication::testing::{START_MS, parts_of, tick};
@@ -126,6 +127,22 @@ impl Scene {
         self.send("").1
     }
 
+    /// Passes in requests, and returns all their replies, however many batches they take.
+    fn exchange(&mut self, input: &str) -> String {
+        let mut input = input.as_bytes();
+        let mut replies = String::new();
+        while !input.is_empty() {
+            let mut out = Output::default();
+            let Progress { used, next } = self.session.answer(input, &mut out);
+            input = &input[used..];
+            replies += &String::from_utf8_lossy(&out.take());
+            if next == Next::Wait {
+                replies += &self.finish();
+            }
+        }
+        replies
+    }
+
     /// Links this node's worker to the other node.
     fn link(&self) -> Arc<Link> {
         let link = Arc::new(Link::detached(OTHER, 1, 1 << 20, || {}).on_lane(1));
@@ -157,14 +174,14 @@ fn failed_writes_count_as_requests_and_errors() {
     let key = scene.key_of(Primary::Other(OTHER));
     let writes = ["touch K 0", "set K 0 0 1\r\n1", "delete K noreply", "incr K 1", "gat 0 K"];
     let writes = writes.map(|request| request.replace('K', &key) + "\r\n").concat();
-    assert_eq!(scene.send(&writes), (Next::Wait, String::new()));
-    assert_eq!(scene.finish(), TIMED_OUT.repeat(4));
+    assert_eq!(scene.exchange(&writes), TIMED_OUT.repeat(4));
     let sums = scene.parts.telemetry.stats.sums();
     assert_eq!((errors(&sums), sums.requests(), sums.errors()), ([0, 2, 1, 1, 1, 0], 5, 5));
     // A node that refuses writes answers at once.
     scene.parts.authority.set_lacks_write_quorum(true);
     let refusal = "SERVER_ERROR not enough live nodes for writes\r\n";
-    assert_eq!(scene.send(&writes), (Next::Read, refusal.repeat(4)));
+    let before = scene.parts.clock.now();
+    assert_eq!((scene.exchange(&writes), scene.parts.clock.now()), (refusal.repeat(4), before));
     let sums = scene.parts.telemetry.stats.sums();
     assert_eq!((errors(&sums), sums.writes_refused), ([0, 4, 2, 2, 2, 0], 5));
 }
@@ -175,8 +192,8 @@ fn a_read_that_nobody_answers_is_a_miss_at_the_deadline() {
     let key = scene.key_of(Primary::Other(OTHER));
     // So this node cannot answer from its own copy.
     scene.parts.authority.step_down();
-    scene.send(&format!("get {key}\r\nmg {key} k\r\nget {key} {key}\r\n"));
-    assert_eq!(scene.finish(), format!("END\r\nEN k{key}\r\nEND\r\n"));
+    scene.send(&format!("get {key}\r\ngets {key}\r\nget {key} {key}\r\n"));
+    assert_eq!(scene.finish(), "END\r\n".repeat(3));
     let waited_ms = scene.parts.clock.now().unix_ms() - START_MS;
     assert_eq!(waited_ms, scene.parts.config.deadline_ms);
     let sums = scene.parts.telemetry.stats.sums();
@@ -188,12 +205,12 @@ fn a_worker_that_was_paused_over_the_deadline_gets_a_moment_to_read_its_answers(
     let mut scene = Scene::new(&[ME, OTHER]);
     let key = scene.key_of(Primary::Other(OTHER));
     scene.send(&format!("delete {key}\r\n"));
-    let resumed_ms = START_MS + scene.parts.config.deadline_ms + 20;
+    let resumed_ms = START_MS + scene.parts.config.deadline_ms + 25;
     while scene.clock_ms.fetch_add(5, Ordering::Relaxed) + 5 < resumed_ms {
         tick(&scene.parts, scene.parts.clock.now());
     }
     assert_eq!(scene.finish(), TIMED_OUT);
-    assert_eq!(scene.parts.clock.now().unix_ms(), resumed_ms + 10);
+    assert_eq!(scene.parts.clock.now().unix_ms(), resumed_ms + 5);
 }
 
 #[test]
@@ -208,10 +225,8 @@ fn a_write_that_has_waited_too_long_for_memory_only_removes_its_key() {
         let mut scene = Scene::new(&[ME]);
         let length = std::time::Duration::from_millis(ms);
         scene.session.input_was_paused(ringcached_connections::Pause { length, has_hung_up });
-        let answers = ["ms k 0\r\n\r\nmg k\r\n", "ms other 0\r\n\r\n"].map(|requests| {
-            let (next, answer) = scene.send(requests);
-            if next == Next::Wait { answer + &scene.finish() } else { answer }
-        });
+        let answers =
+            ["ms k 0\r\n\r\nmg k\r\n", "ms other 0\r\n\r\n"].map(|input| scene.exchange(input));
         assert_eq!(answers, replies, "{ms} ms, {has_hung_up}");
     }
 }
@@ -224,6 +239,37 @@ fn the_sets_and_deletes_that_a_client_leaves_behind_remove_their_keys() {
         .session
         .drop_input(b"md a\r\nget b c\r\nappend b 0 0 6\r\nmd c\r\n\r\nset d 0 0 9000\r\nhalf");
     assert_eq!(scene.send("mg a\r\nmg b\r\nmg c\r\nmg d\r\n").1, "EN\r\nHD\r\nHD\r\nEN\r\n");
+}
+
+#[test]
+fn a_failed_add_is_undone_and_its_key_misses_until_then() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let key = scene.key_of(Primary::Other(OTHER));
+    let failed = Reply::Failed(Failure::Unacknowledged);
+    scene.forward(|key| format!("add {key} 0 0 1\r\n1\r\n"), failed, &[]);
+    assert_eq!(scene.finish(), TIMED_OUT);
+    let cleanups =
+        (&*scene.parts.removals).inspect(|pending, _| pending.of_key(key.as_bytes()).to_vec());
+    assert!(
+        matches!(cleanups[..], [KeyCleanup { kind: CleanupKind::Undo { .. }, .. }]),
+        "{cleanups:?}"
+    );
+    assert_eq!(scene.send(&format!("get {key}\r\n")), (Next::Read, "END\r\n".into()));
+}
+
+#[test]
+fn while_the_client_of_a_set_has_hung_up_later_writes_of_its_key_wait() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let link = scene.link();
+    let set = format!("set {} 0 0 1\r\n1\r\n", scene.key_of(Primary::Other(OTHER)));
+    scene.send(&set);
+    assert!(scene.session.watches_for_hang_up() && !link.take_outgoing().is_empty());
+    scene.session.client_hung_up(false);
+
+    let thread = Rc::clone(&scene.session.thread);
+    let _first = std::mem::replace(&mut scene.session, Session::new(&thread, None));
+    assert_eq!(scene.send(&set).0, Next::Wait);
+    assert!(link.take_outgoing().is_empty(), "the second set may overtake the first");
 }
 
 #[test]
@@ -254,10 +300,10 @@ fn a_large_value_of_this_node_waits_for_memory_like_a_forwarded_one() {
 #[test]
 fn batches_are_small_when_memory_is_short() {
     let mut scene = Scene::new(&[ME, OTHER]);
-    let line = format!("delete {}\r\n", scene.key_of(Primary::Other(OTHER)));
+    let lines: Vec<_> = (100..200).map(|number| format!("delete {number}\r\n")).collect();
     scene.session.set_pressure(Pressure::Requests);
-    let progress = scene.session.answer(line.repeat(100).as_bytes(), &mut Output::default());
-    assert_eq!(progress.used, 32 * line.len());
+    let progress = scene.session.answer(lines.concat().as_bytes(), &mut Output::default());
+    assert_eq!(progress.used, 16 * lines[0].len());
 }
 
 #[test]
@@ -270,8 +316,7 @@ fn a_postponed_write_waits_for_its_turn() {
     let turn = memory.take_turn().now_or_never().unwrap();
     // This has a single node route its requests as a cluster does.
     scene.session.set_pressure(Pressure::Replies);
-    assert_eq!(scene.send("append k 0 0 1\r\ny\r\n").1 + &scene.finish(), "");
-    assert_eq!(scene.send("").0, Next::Wait);
+    assert_eq!(scene.send("append k 0 0 1\r\ny\r\n"), (Next::Wait, String::new()));
     for _ in 0..scene.parts.config.deadline_ms / 10 {
         scene.clock_ms.fetch_add(5, Ordering::Relaxed);
         tick(&scene.parts, scene.parts.clock.now());
@@ -301,6 +346,7 @@ fn requests_that_wait_for_their_own_node_keep_their_order_and_are_not_counted_as
     assert!(!scene.session.has_pending_output(Waker::noop()), "the read overtakes the write");
     scene.parts.authority.release_held_back();
     scene.finish();
+    assert_eq!(scene.exchange(&format!("get {key}\r\n")), "END\r\n");
     let sums = scene.parts.telemetry.stats.sums();
     assert_eq!((sums.requests(), sums.requests_forwarded), (2, 0));
     assert_eq!(scene.parts.telemetry.stats.sums_for_peers().requests(), 0);
@@ -381,7 +427,7 @@ fn requests_without_an_answer_are_logged_and_counted_once() {
     let key = scene.key_of(Primary::Other(OTHER));
     // So this node cannot answer from its own copy.
     scene.parts.authority.step_down();
-    let input = format!("get {key}\r\nset {key} 0 0 1\r\n1\r\n");
+    let input = format!("get {key}\r\nset other 0 0 1\r\n1\r\n");
     assert_eq!(scene.send_after(Duration::from_secs(1), input.as_bytes()).0, Next::Wait);
     assert_eq!(scene.finish(), format!("END\r\n{TIMED_OUT}"));
     let sums = scene.parts.telemetry.stats.sums();

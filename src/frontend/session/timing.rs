@@ -1,14 +1,15 @@
 //! Times batches, for the latency histograms and the slow log.
 
 use super::client::ClientContext;
-use super::gaps::Gaps;
-use crate::forward::{Forwarding, Holdup};
+use crate::forward::{Holdup, RouteState};
+use ringcached_pipeline::{AnsweredRequest, HeldBatch};
 use ringcached_protocol::item::{KEY_BYTES_MAX, UriEncoded};
 use ringcached_protocol::memcache::binary::Head;
 use ringcached_protocol::memcache::text::{self, Command};
 use ringcached_protocol::memcache::{ItemRequest, Protocol, Tokens, line_of};
 use ringcached_report::SlowRequest;
 use ringcached_telemetry::{RequestCounts, RequestPath};
+use std::mem;
 use std::time::{Duration, Instant};
 
 /// Bytes of a batch's input that the slow log may need. A command and the longest key fit.
@@ -68,12 +69,17 @@ impl<'a> BatchTimer<'a> {
     }
 
     /// Goes on to time the wait of a batch with this input.
-    pub(super) fn begin_wait(self, protocol: Protocol, input: &[u8], gaps: &Gaps) -> WaitTimer {
+    pub(super) fn begin_wait(
+        self,
+        protocol: Protocol,
+        input: &[u8],
+        held: &HeldBatch<RouteState>,
+    ) -> WaitTimer {
         // A deferred request can describe itself, so most batches need no copy of their input.
-        let kept = if gaps.await_only_responses() { 0 } else { input.len().min(REQUEST_BYTES) };
+        let kept = if held.open_requests() > 0 { 0 } else { input.len().min(REQUEST_BYTES) };
         WaitTimer {
             local: self.local_part(self.began.elapsed()),
-            began: self.client.worker().clock().elapsed(),
+            began: Some(self.client.worker().clock().elapsed()),
             requests: take_requests(self.client),
             protocol,
             input: input[..kept].into(),
@@ -122,11 +128,12 @@ impl LocalPart {
 #[derive(Debug)]
 pub(super) struct WaitTimer {
     local: LocalPart,
-    began: Duration,
+    /// None while the client takes the replies so far.
+    began: Option<Duration>,
     /// The requests that were counted before the wait.
     requests: RequestCounts,
     protocol: Protocol,
-    /// The start of the input, if the batch may wait for something other than a deferred request.
+    /// The start of the input, if the batch waits for a flush.
     input: Box<[u8]>,
 }
 
@@ -135,7 +142,7 @@ impl Default for WaitTimer {
     fn default() -> Self {
         Self {
             local: LocalPart::default(),
-            began: Duration::ZERO,
+            began: None,
             requests: RequestCounts::default(),
             protocol: Protocol::Text,
             input: Box::default(),
@@ -151,55 +158,43 @@ pub(super) struct EndedWait {
 }
 
 impl WaitTimer {
-    /// Stops the timer, before the gaps are filled.
+    /// Stops the timer, before the replies are written.
     #[inline]
     pub(super) fn stop(
-        &self,
+        &mut self,
         client: ClientContext<'_>,
-        gaps: &Gaps,
-        forwarding: &Forwarding,
+        held: &HeldBatch<RouteState>,
+        holdup: Option<Holdup>,
     ) -> EndedWait {
         let at = client.worker().clock().elapsed();
-        let waited = at.saturating_sub(self.began);
+        let waited = at.saturating_sub(self.began.take().unwrap_or(at));
         client.front().stats.wait_times.record(waited, at);
-        let slow = self.local.entry(client, waited).map(|mut entry| {
-            let holdup = forwarding.holdup();
-            let (node, request, part_s) = match holdup {
-                Some(Holdup::Executor { node, request }) => {
-                    (Some(node), Some(request), &mut entry.primary_s)
-                }
-                Some(Holdup::Replica(node)) => (Some(node), None, &mut entry.copies_s),
-                None => (None, None, &mut entry.primary_s),
+        let slow = mem::take(&mut self.local).entry(client, waited).map(|mut entry| {
+            let holdup = if held.open_requests() > 0 { holdup } else { None };
+            let is_replica = holdup.is_some_and(|holdup| holdup.is_replica);
+            *(if is_replica { &mut entry.copies_s } else { &mut entry.primary_s }) =
+                waited.as_secs_f64();
+            entry.waited_for =
+                holdup.map(|holdup| client.front().overviews.last().name(holdup.node));
+            (entry.command, entry.key) = if held.open_requests() > 0 {
+                let AnsweredRequest { request, format, .. } =
+                    held.answered(holdup.map_or(0, |holdup| holdup.request));
+                (
+                    format.command_name(&request).to_owned(),
+                    UriEncoded(request.key.bytes()).to_string(),
+                )
+            } else {
+                describe(self.protocol, &self.input)
             };
-            *part_s = waited.as_secs_f64();
-            entry.waited_for = node.map(|node| client.front().overviews.last().name(node));
-            (entry.command, entry.key) = self.describe(request, gaps, forwarding);
-            SlowRequest { batch: gaps.len() as u64, ..entry }
+            SlowRequest { batch: held.open_requests() as u64, ..entry }
         });
-        EndedWait { requests: self.requests, waited, slow }
+        EndedWait { requests: mem::take(&mut self.requests), waited, slow }
     }
 
-    /// Starts the timer again, for replies that were postponed.
-    pub(super) fn restart(&mut self, client: ClientContext<'_>) {
-        self.local = LocalPart::default();
-        self.requests = RequestCounts::default();
-        self.began = client.worker().clock().elapsed();
-    }
-
-    /// The command and key of this deferred request, or else of the first request that is known.
-    fn describe(
-        &self,
-        request: Option<usize>,
-        gaps: &Gaps,
-        forwarding: &Forwarding,
-    ) -> (String, String) {
-        let first = forwarding.next_request();
-        let number = request.or(self.input.is_empty().then_some(first));
-        let deferred =
-            number.and_then(|number| Some((number, gaps.format_of(number.checked_sub(first)?)?)));
-        let Some((number, format)) = deferred else { return describe(self.protocol, &self.input) };
-        let request = forwarding.requests().get(number);
-        (format.command_name(&request).to_owned(), UriEncoded(request.key.bytes()).to_string())
+    /// Starts the timer again if it has been stopped, for replies that were postponed.
+    #[inline]
+    pub(super) fn resume(&mut self, client: ClientContext<'_>) {
+        self.began.get_or_insert_with(|| client.worker().clock().elapsed());
     }
 }
 

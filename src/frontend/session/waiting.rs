@@ -1,78 +1,118 @@
 //! A batch whose replies wait for other nodes.
 
+use super::answers::{write_answer, write_unacknowledged};
 use super::client::ClientContext;
-use super::gaps::Gaps;
 use super::timing::WaitTimer;
-use crate::forward::{DeferredRequests, Forwarding};
+use crate::forward::{BatchTerms, Forwarding, RouteState};
 use ringcached_connections::{Next, Output};
-use ringcached_replication::Worker;
+use ringcached_pipeline::{HeldBatch, RepliesWritten};
+use ringcached_protocol::memcache::ReplyFormat;
+use std::cell::RefCell;
+use std::fmt;
 use std::ops::ControlFlow;
-use std::rc::Rc;
-use std::task::Waker;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 
-/// The replies of a batch, from the first that has to wait until the last is written. It is large, so it
-/// is filled in the box in which it stays.
+/// The batches that a thread keeps for its next requests.
+const SPARE_BATCHES_MAX: usize = 64;
+
+/// The replies of a batch, from the first that has to wait until the last is written. It is large, so it stays in one
+/// box, which is used again.
 #[derive(Debug)]
-pub(super) struct WaitingBatch {
-    /// The replies that were there at once.
-    replies: Output,
-    gaps: Gaps,
+pub(crate) struct WaitingBatch {
+    requests: HeldBatch<RouteState>,
     forwarding: Forwarding,
-    stage: Stage,
+    /// It is the last command of its batch, and the only one that waits.
+    flush: Option<Box<WaitingFlush>>,
     timer: WaitTimer,
     /// What the connection does after the replies.
     then: Next,
+    has_hung_up: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    Waiting,
-    /// Replies can be written.
-    Ready,
-    /// The client has to take the replies so far before postponed values are fetched.
-    Delivering,
+/// A flush that has been applied here, and is on its way to the other nodes.
+pub(super) struct WaitingFlush {
+    /// Its result is whether they all have it.
+    pub(super) others: Pin<Box<dyn Future<Output = bool>>>,
+    pub(super) result: Poll<bool>,
+    /// The reply if so.
+    pub(super) confirmation: Vec<u8>,
+    pub(super) format: ReplyFormat<'static>,
 }
+
+/// The batches of one thread that are over.
+#[derive(Debug, Default)]
+#[expect(clippy::vec_box, reason = "a session keeps its batch in that box")]
+pub(crate) struct SpareBatches(RefCell<Vec<Box<WaitingBatch>>>);
 
 impl WaitingBatch {
     #[inline(never)]
-    pub(super) fn new(worker: &Rc<Worker>) -> Box<Self> {
-        Box::new(Self {
-            forwarding: Forwarding::new(worker),
-            replies: Output::default(),
-            gaps: Gaps::default(),
-            stage: Stage::Waiting,
-            timer: WaitTimer::default(),
-            then: Next::Read,
-        })
+    pub(super) fn new(client: ClientContext<'_>) -> Box<Self> {
+        let spare = client.spare_batches().0.borrow_mut().pop();
+        let mut batch = spare.unwrap_or_else(|| {
+            Box::new(Self {
+                requests: HeldBatch::default(),
+                forwarding: Forwarding::new(client.worker()),
+                flush: None,
+                timer: WaitTimer::default(),
+                then: Next::Read,
+                has_hung_up: false,
+            })
+        });
+        batch.requests.begin(client.now());
+        batch
     }
 
-    pub(super) fn gaps(&mut self) -> &mut Gaps {
-        &mut self.gaps
-    }
-
-    /// The part of the batch that is going to fill the gaps.
-    pub(super) fn forwarding(&mut self) -> &mut Forwarding {
-        &mut self.forwarding
-    }
-
-    pub(super) fn requests(&self) -> &DeferredRequests {
-        self.forwarding.requests()
-    }
-
-    /// Takes over the `replies` of a batch that has ended, and what its connection does after them.
+    /// Keeps a batch that is over for another use.
     #[inline]
-    pub(super) fn hold_back(&mut self, replies: Output, timer: WaitTimer, then: Next) {
-        self.replies = replies;
+    pub(super) fn recycle(mut self: Box<Self>, client: ClientContext<'_>) {
+        let mut spare = client.spare_batches().0.borrow_mut();
+        if spare.len() < SPARE_BATCHES_MAX && self.requests.clear_if_small() {
+            self.flush = None;
+            self.has_hung_up = false;
+            spare.push(self);
+        }
+    }
+
+    #[inline]
+    pub(super) fn requests(&self) -> &HeldBatch<RouteState> {
+        &self.requests
+    }
+
+    #[inline]
+    pub(super) fn requests_mut(&mut self) -> &mut HeldBatch<RouteState> {
+        &mut self.requests
+    }
+
+    pub(super) fn await_flush(&mut self, flush: WaitingFlush) {
+        self.flush = Some(Box::new(flush));
+    }
+
+    /// Has the requests executed, within the worker's batch that has read them.
+    #[inline]
+    pub(super) fn send(&mut self, terms: BatchTerms) {
+        self.forwarding.reset(terms);
+        self.requests.send(&mut self.forwarding);
+    }
+
+    /// Takes over the `replies` that were there at once, and what the connection does after all of them.
+    #[inline]
+    pub(super) fn hold_back(&mut self, replies: &mut Output, timer: WaitTimer, then: Next) {
+        self.requests.local_replies().append(replies);
         self.timer = timer;
         self.then = then;
     }
 
     /// Whether [`WaitingBatch::write`] has anything to do. If not, `waker` is woken when it may.
+    #[inline]
     pub(super) fn is_ready(&mut self, waker: &Waker) -> bool {
-        if self.stage == Stage::Waiting && self.forwarding.poll(waker).is_ready() {
-            self.stage = Stage::Ready;
+        let Some(flush) = &mut self.flush else {
+            return self.requests.is_ready(&mut self.forwarding, waker);
+        };
+        if flush.result.is_pending() {
+            flush.result = flush.others.as_mut().poll(&mut Context::from_waker(waker));
         }
-        self.stage != Stage::Waiting
+        flush.result.is_ready()
     }
 
     /// Writes the replies that are there. The batch is over if this breaks.
@@ -82,27 +122,38 @@ impl WaitingBatch {
         client: ClientContext<'_>,
         out: &mut Output,
     ) -> ControlFlow<Next, Next> {
-        match self.stage {
-            Stage::Waiting if !self.forwarding.needs_no_wait() => ControlFlow::Continue(Next::Wait),
-            Stage::Delivering => {
-                self.forwarding.fetch_postponed();
-                self.timer.restart(client);
-                self.stage = Stage::Waiting;
-                ControlFlow::Continue(Next::Wait)
-            }
-            Stage::Waiting | Stage::Ready => {
-                let wait = self.timer.stop(client, &self.gaps, &self.forwarding);
-                let is_over = self.gaps.fill(&mut self.replies, &mut self.forwarding, client, out);
-                self.forwarding.release_room();
-                wait.record(client);
-                self.stage = Stage::Delivering;
-                if is_over {
-                    ControlFlow::Break(self.then)
-                } else {
-                    ControlFlow::Continue(Next::Write)
-                }
-            }
+        let is_flushing = self.flush.as_ref().is_some_and(|flush| flush.result.is_pending());
+        self.timer.resume(client);
+        if is_flushing || !self.requests.has_answers(&mut self.forwarding) {
+            return ControlFlow::Continue(Next::Wait);
         }
+        let wait = self.timer.stop(client, &self.requests, self.forwarding.holdup());
+        let written = self.requests.write(out, |answered, out| write_answer(client, answered, out));
+        match self.flush.as_deref() {
+            Some(flush) if flush.result == Poll::Ready(true) => {
+                out.bytes().extend(&flush.confirmation);
+            }
+            Some(flush) => write_unacknowledged(client, &flush.format, out),
+            None => {}
+        }
+        self.forwarding.release_room();
+        wait.record(client);
+        match written {
+            RepliesWritten::All => ControlFlow::Break(self.then),
+            RepliesWritten::Some => ControlFlow::Continue(Next::Write),
+        }
+    }
+
+    /// Whether a write is under way whose client is still thought to be waiting.
+    #[inline]
+    pub(super) fn has_awaited_write(&self) -> bool {
+        self.requests.has_writes() && self.requests.is_sent() && !self.has_hung_up
+    }
+
+    /// Tells that the client has closed its side of the connection.
+    pub(super) fn hang_up(&mut self) {
+        self.has_hung_up = true;
+        self.forwarding.hang_up();
     }
 
     pub(super) fn closes_connection(&self) -> bool {
@@ -111,16 +162,25 @@ impl WaitingBatch {
 
     pub(super) fn has_timed_out(&self) -> bool {
         self.forwarding.has_timed_out()
+            || self.flush.as_ref().is_some_and(|flush| flush.result == Poll::Ready(false))
     }
 
     /// Bytes of memory that the batch takes. Large values of this node count only when they are
     /// sent, because the store shares their memory.
+    #[inline]
     pub(super) fn held(&self) -> usize {
-        self.replies.own_bytes() + self.forwarded()
+        self.requests.held() + self.forwarding.held()
     }
 
     /// Bytes of the requests and copies for other nodes.
+    #[inline]
     pub(super) fn forwarded(&self) -> usize {
-        self.forwarding.held()
+        self.requests.sent_bytes() + self.forwarding.held()
+    }
+}
+
+impl fmt::Debug for WaitingFlush {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WaitingFlush").field("result", &self.result).finish_non_exhaustive()
     }
 }

@@ -341,7 +341,7 @@ impl Running {
         server.registry.on_event(move |event| log.report(event));
         let crawler = CrawlerThread::start(&parts).map_err(StartError::Thread)?;
         let saved = Arc::new(Mutex::new(saved));
-        parts.replication.removals.restore(&removals, layout.seed);
+        parts.replication.removals.restore(&removals);
         if let Some(saved) = outbox {
             parts.replication.remotes.restore(saved);
         }
@@ -554,7 +554,7 @@ impl Running {
                 ring: cluster.ring.as_ref(),
                 members: &cluster.members,
                 epochs: cluster.epochs.as_ref(),
-                removals: &replication.removals.save(),
+                removals: &replication.removals.encode(usize::MAX),
                 flash_seal,
             };
             let written = warm.write(contents, warm_stop, &self.server.stopper);

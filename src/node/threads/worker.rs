@@ -3,7 +3,7 @@
 use crate::threads::lane::LaneHandler;
 use crate::wiring::NodeParts;
 use ringcached_connections::{ConnectionRecord, HandlerFactory};
-use ringcached_frontend::{Remover, Session, ThreadFrontEnd};
+use ringcached_frontend::{Session, ThreadFrontEnd, run_remover};
 use ringcached_links::Lane;
 use ringcached_replication::Worker;
 use ringcached_telemetry::{HEARTBEAT_PERIOD, Heartbeats, now};
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
 /// Creates the sessions of one worker, and runs its timers and its lane beside them. The first worker also
-/// runs the node's [`Remover`].
+/// [cleans up](run_remover) after the node's failed writes.
 pub(crate) struct SessionFactory {
     front_end: Rc<ThreadFrontEnd>,
     worker: Rc<Worker>,
@@ -50,10 +50,10 @@ impl HandlerFactory for SessionFactory {
         let heartbeats = super::keep_beating(Arc::clone(&self.heartbeats), self.worker.number());
         let sweeps = sweep_hot_mirrors(Rc::clone(&self.worker));
         let timers = Rc::clone(self.worker.rpc().timers());
-        let remover = (self.worker.number() == 0).then(|| Remover::new(&self.worker));
+        let remover = (self.worker.number() == 0).then(|| run_remover(Rc::clone(&self.worker)));
         Box::pin(async move {
             if let Some(remover) = remover {
-                spawn_local(remover.run());
+                spawn_local(remover);
             }
             spawn_local(async move { timers.run(now).await });
             spawn_local(heartbeats);

@@ -1,27 +1,25 @@
 //! Answers the requests of one application's connection: bytes in, bytes out, no I/O.
 //!
-//! The [`RequestReader`] turns the input into requests, which a [`ProxySink`] collects in a [`ProxyBatch`]. Nothing more is
+//! The [`RequestReader`] turns the input into requests, which a [`ProxySink`] collects in a [`HeldBatch`]. Nothing more is
 //! read until its replies are out, so the connection keeps its order however the nodes answer.
 
-mod batch;
 mod commands;
+mod sender;
 mod sink;
 
-pub(crate) use batch::ProxyBatch;
-
 use crate::thread::{PAUSE_MAX, ProxyThread};
-use batch::Delivery;
 use bincode::config::standard;
 use commands::{RemoteReply, ReplyPiece};
 use ringcached_access::{GateClient, Users};
-use ringcached_client::internal::BatchPace;
 use ringcached_connections::{
     ClientAddress, ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause,
     Pressure, Progress, SocketState,
 };
-use ringcached_pipeline::{InputPosition, LateWrites, RequestReader};
+use ringcached_delivery::{BatchPace, RequestAnswer};
+use ringcached_pipeline::{HeldBatch, InputPosition, LateWrites, RepliesWritten, RequestReader};
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Op, Timestamp, Wanted};
 use ringcached_telemetry::{Clock, Counters, RecentRequesters};
+use sender::{ProxySender, write_answer};
 use sink::ProxySink;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -82,7 +80,7 @@ enum AwaitedReply {
     #[default]
     None,
     /// With what the connection does after its replies.
-    Batch(Box<ProxyBatch>, Next),
+    Batch(Box<HeldBatch>, ProxySender, Next),
     Command(RemoteReply),
 }
 
@@ -148,12 +146,13 @@ impl ProxySession {
             return used;
         }
         if self.presence == ClientPresence::Gone {
-            batch.discard();
+            *batch = HeldBatch::default();
         }
         let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
-        batch.send(&self.thread, pace);
+        let mut sender = ProxySender::new(&self.thread, pace);
+        batch.send(&mut sender);
         self.late.end_batch();
-        self.awaited = AwaitedReply::Batch(batch, next);
+        self.awaited = AwaitedReply::Batch(batch, sender, next);
         used
     }
 
@@ -162,24 +161,34 @@ impl ProxySession {
     fn deliver(&mut self, has_more_input: bool, out: &mut Output) -> Next {
         let next = match &mut self.awaited {
             AwaitedReply::None => Next::Read,
-            AwaitedReply::Batch(batch, then) => match batch.deliver(&self.thread, out) {
-                Delivery::Waiting => return Next::Wait,
-                Delivery::Partial => return Next::Write,
-                Delivery::Complete => {
-                    // Without requests, nothing can have arrived since the input was found incomplete.
-                    let has_waited = batch.has_requests();
-                    let has_more =
-                        has_more_input || self.has_backlog || matches!(then, Next::Body(_));
-                    // A client that never pauses gets the usual time again once a whole read has succeeded.
-                    let stays_overdue = self.is_overdue && (has_more_input || !has_waited);
-                    self.is_overdue = has_more && (stays_overdue || batch.has_timed_out());
-                    if *then == Next::Read && has_more_input && has_waited {
-                        Next::Write
-                    } else {
-                        *then
-                    }
+            AwaitedReply::Batch(batch, sender, then) => {
+                if !batch.has_answers(sender) {
+                    return Next::Wait;
                 }
-            },
+                // Without requests, nothing can have arrived since the input was found incomplete.
+                let has_waited = batch.open_requests() > 0;
+                // A request that has failed has probably taken all the time that it had.
+                let mut has_failed = false;
+                let written = batch.write(out, |one, out| {
+                    has_failed |= matches!(
+                        one.answer,
+                        RequestAnswer::Unanswered { .. } | RequestAnswer::Failed(_)
+                    );
+                    write_answer(&self.thread, &one.request, &one.format, one.answer, out);
+                });
+                let has_more = has_more_input || self.has_backlog || matches!(then, Next::Body(_));
+                // A client that never pauses gets the usual time again once a whole read has succeeded.
+                let stays_overdue = self.is_overdue && (has_more_input || !has_waited);
+                self.is_overdue = has_more && (stays_overdue || has_failed);
+                if written == RepliesWritten::Some {
+                    return Next::Write;
+                }
+                if *then == Next::Read && has_more_input && has_waited {
+                    Next::Write
+                } else {
+                    *then
+                }
+            }
             AwaitedReply::Command(reply) => match reply.take_piece() {
                 None => return reply.meanwhile(),
                 Some(ReplyPiece::Bytes(piece)) => {
@@ -190,7 +199,7 @@ impl ProxySession {
                 Some(ReplyPiece::Abort) => Next::Close,
             },
         };
-        if let AwaitedReply::Batch(batch, _) = std::mem::take(&mut self.awaited) {
+        if let AwaitedReply::Batch(batch, ..) = std::mem::take(&mut self.awaited) {
             self.thread.recycle(batch);
         }
         next
@@ -228,16 +237,16 @@ impl ConnectionHandler for ProxySession {
             matches!(self.presence, ClientPresence::Connected | ClientPresence::Waiting);
         match &self.awaited {
             AwaitedReply::None => false,
-            AwaitedReply::Batch(batch, _) => {
-                batch.has_awaited_write() || is_connected && batch.is_sent()
+            AwaitedReply::Batch(batch, sender, _) => {
+                batch.is_sent() && (is_connected || batch.has_writes() && !sender.has_hung_up())
             }
             AwaitedReply::Command(reply) => is_connected && reply.meanwhile() == Next::Wait,
         }
     }
 
     fn client_hung_up(&mut self, has_more_input: bool) {
-        if let AwaitedReply::Batch(batch, _) = &mut self.awaited {
-            batch.hang_up();
+        if let AwaitedReply::Batch(_, sender, _) = &mut self.awaited {
+            sender.hang_up();
         }
         let has_timed_out = self.presence == ClientPresence::Waiting;
         self.presence = ClientPresence::HungUp;
@@ -245,7 +254,10 @@ impl ConnectionHandler for ProxySession {
             self.presence = ClientPresence::Gone;
             self.late.record_hang_up();
             match &mut self.awaited {
-                AwaitedReply::Batch(batch, _) => batch.discard(),
+                AwaitedReply::Batch(batch, sender, _) => {
+                    **batch = HeldBatch::default();
+                    *sender = ProxySender::new(&self.thread, BatchPace::Usual);
+                }
                 AwaitedReply::Command(reply) => reply.discard(),
                 AwaitedReply::None => {}
             }
@@ -274,15 +286,15 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn held(&self) -> usize {
-        if let AwaitedReply::Batch(batch, _) = &self.awaited { batch.held() } else { 0 }
+        if let AwaitedReply::Batch(batch, ..) = &self.awaited { batch.held() } else { 0 }
     }
 
     fn forwarded(&self) -> usize {
-        if let AwaitedReply::Batch(batch, _) = &self.awaited { batch.sent_bytes() } else { 0 }
+        if let AwaitedReply::Batch(batch, ..) = &self.awaited { batch.sent_bytes() } else { 0 }
     }
 
     fn drop_input(&mut self, input: &[u8]) {
-        let is_closing = matches!(self.awaited, AwaitedReply::Batch(_, Next::Close));
+        let is_closing = matches!(self.awaited, AwaitedReply::Batch(.., Next::Close));
         if self.large_head.is_some() || is_closing {
             return;
         }
@@ -297,7 +309,7 @@ impl ConnectionHandler for ProxySession {
 
     fn has_pending_output(&mut self, waker: &Waker) -> bool {
         let is_ready = match &mut self.awaited {
-            AwaitedReply::Batch(batch, _) => batch.is_ready(waker),
+            AwaitedReply::Batch(batch, sender, _) => batch.is_ready(sender, waker),
             AwaitedReply::Command(reply) => reply.is_ready(waker),
             AwaitedReply::None => {
                 return self.reader.gate().is_some_and(|gate| gate.is_login_checked(waker));

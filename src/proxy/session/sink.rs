@@ -1,13 +1,13 @@
 //! Connects the reader of a session to its batch.
 
-use super::batch::{ProxyBatch, write_answer};
 use super::commands::{self, CommandPlan, RemoteReply};
+use super::sender::write_answer;
 use super::{Application, SEED};
 use bytes::Bytes;
 use ringcached_access::Gate;
-use ringcached_client::internal::RequestAnswer;
 use ringcached_connections::{Output, Pressure};
-use ringcached_pipeline::RequestSink;
+use ringcached_delivery::RequestAnswer;
+use ringcached_pipeline::{HeldBatch, RequestSink};
 use ringcached_protocol::item::{Failure, HashedKey, Request, Timestamp};
 use ringcached_protocol::memcache::binary::BinaryRequest;
 use ringcached_protocol::memcache::text::AdminCommand;
@@ -17,7 +17,7 @@ use tracing::warn;
 /// Collects the requests for the nodes.
 pub(super) struct ProxySink<'a> {
     pub(super) application: Application<'a>,
-    pub(super) batch: &'a mut ProxyBatch,
+    pub(super) batch: &'a mut HeldBatch,
     pub(super) pressure: Pressure,
     pub(super) refuses_writes: bool,
     /// Whether the client has timed out, and reads no more replies.
@@ -38,7 +38,9 @@ impl ProxySink<'_> {
                 command.start_unawaited(thread);
                 Step::Done(used)
             }
-            CommandPlan::Remote(_) if self.batch.has_requests() || !self.replies().is_empty() => {
+            CommandPlan::Remote(_)
+                if self.batch.open_requests() > 0 || !self.replies().is_empty() =>
+            {
                 Step::FlushReplies(0)
             }
             CommandPlan::Remote(command) => {
@@ -106,7 +108,8 @@ impl<'a> RequestSink for ProxySink<'a> {
             let refusal = RequestAnswer::Failed(Failure::Stalled);
             write_answer(thread, request, format, refusal, self.replies());
         } else {
-            self.batch.push(request, format, large_value.cloned(), self.pressure);
+            let at = self.replies().own_bytes();
+            self.batch.push(request, format, large_value.cloned(), at, self.pressure);
         }
         true
     }

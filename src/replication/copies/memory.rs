@@ -9,7 +9,7 @@ use ringcached_connections::BUDGET_STEP_BYTES;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// Copies of at most this many bytes are neither counted nor postponed. The memory for their requests
 /// and the limit of each link bound them.
@@ -26,12 +26,16 @@ const RESERVE_BYTES: usize = 2 << 20;
 pub struct CopyMemory {
     /// The control thread ends calls too.
     bytes: Arc<AtomicUsize>,
-    turn: Mutex<()>,
+    turn: Arc<Mutex<()>>,
 }
+
+/// The right of one batch to send its postponed writes again. Dropping it passes it on.
+pub type CopyTurn = OwnedMutexGuard<()>;
 
 impl CopyMemory {
     /// Counts the copies of one call, for as long as the result lives.
     #[inline]
+    #[must_use]
     pub fn count(&self, bytes: usize) -> Option<CountedCopies> {
         (bytes > SMALL_COPY_BYTES_MAX).then(|| {
             self.bytes.fetch_add(bytes, Relaxed);
@@ -41,11 +45,13 @@ impl CopyMemory {
 
     /// Whether a write may have to be postponed.
     #[inline]
+    #[must_use]
     pub fn is_backed_up(&self) -> bool {
         self.bytes.load(Relaxed) >= BACKLOG_BYTES
     }
 
     /// Whether a value of this length may be copied now, for a caller with this much room.
+    #[must_use]
     pub fn admits(&self, value_len: usize, room_bytes: usize) -> bool {
         let reserve = if room_bytes > SMALL_COPY_BYTES_MAX { RESERVE_BYTES } else { 0 };
         value_len <= SMALL_COPY_BYTES_MAX || self.bytes.load(Relaxed) < BACKLOG_BYTES + reserve
@@ -53,8 +59,8 @@ impl CopyMemory {
 
     /// Waits until the postponed writes of this thread's earlier batches have been sent again and
     /// answered.
-    pub async fn take_turn(&self) -> MutexGuard<'_, ()> {
-        self.turn.lock().await
+    pub fn take_turn(&self) -> impl Future<Output = CopyTurn> + use<> {
+        Arc::clone(&self.turn).lock_owned()
     }
 }
 

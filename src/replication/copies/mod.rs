@@ -174,7 +174,7 @@ impl Replicator {
             };
             sender.send(copies, Call::handled_by(handler, sender.now));
         };
-        let sent = SentCopies::new(batch.waits(), batch.bytes(), sender.now);
+        let sent = SentCopies::new(batch.waits(), sender.now);
         for (wait, pending) in sent.pending() {
             match wait {
                 WriteWait::Replica(node) => {

@@ -114,7 +114,7 @@ mod tests {
         readers.add(first, 100);
         readers.add(second, 100);
         let writes = [1, 2, 3].map(NodeId).map(|node| {
-            let sent = SentCopies::new(&[WriteWait::ReadLease(node)], 0, Timestamp::default());
+            let sent = SentCopies::new(&[WriteWait::ReadLease(node)], Timestamp::default());
             sent.pending().for_each(|(_, wait)| readers.end_with_lease(node, wait));
             sent
         });

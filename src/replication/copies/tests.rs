@@ -1,10 +1,11 @@
 //! Follows a write from its executor to the link of the key's other owner.
 
+use crate::copies::wait::{Confirmation, SentCopies};
 use crate::testing::{START_MS, parts_of, tick};
 use crate::worker::replies::ReplyBuilder;
 use crate::{
-    Confirmation, Executor, JournalWait, Primary, ReplicationParts, SentCopies, WaitSet, Worker,
-    fail_waiting_writes, give_up_invalidations,
+    Executor, JournalWait, Primary, ReplicationParts, WaitSet, Worker, fail_waiting_writes,
+    give_up_invalidations,
 };
 use ringcached_links::{CALL_MS, Link};
 use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};

@@ -86,7 +86,7 @@ impl WaitSet {
 
 /// Whether all live owners have a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Confirmation {
+pub(crate) enum Confirmation {
     /// They do.
     Complete,
     /// One had no room for it, and has dropped the older value instead.
@@ -101,25 +101,24 @@ impl Confirmation {
     /// Whether a write may be acknowledged. One that `only_deletes` needs no room.
     #[inline]
     #[must_use]
-    pub fn suffices(self, only_deletes: bool) -> bool {
+    pub(crate) fn suffices(self, only_deletes: bool) -> bool {
         self == Self::Complete || self == Self::NoRoom && only_deletes
     }
 }
 
 /// A batch of copies in flight, with all that its writes wait for.
 #[derive(Debug)]
-pub struct SentCopies {
+pub(crate) struct SentCopies {
     waits: SmallVec<[WriteWait; 2]>,
     outcomes: Arc<Completion<WaitOutcome>>,
     /// When they were sent.
-    pub at: Timestamp,
-    bytes: usize,
+    pub(crate) at: Timestamp,
 }
 
 impl SentCopies {
-    pub(crate) fn new(waits: &[WriteWait], bytes: usize, now: Timestamp) -> Self {
+    pub(crate) fn new(waits: &[WriteWait], now: Timestamp) -> Self {
         let outcomes = Arc::new(Completion::for_all(waits.len()));
-        Self { waits: SmallVec::from_slice(waits), outcomes, at: now, bytes }
+        Self { waits: SmallVec::from_slice(waits), outcomes, at: now }
     }
 
     /// Each wait, with the means to end it.
@@ -136,20 +135,14 @@ impl SentCopies {
     /// Whether all waits have ended. If not, `waker` is woken then.
     #[inline]
     #[must_use]
-    pub fn is_over(&self, waker: &Waker) -> bool {
+    pub(crate) fn is_over(&self, waker: &Waker) -> bool {
         self.outcomes.is_over(waker)
-    }
-
-    /// The bytes that the links hold until the copies are sent.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// How far the write with these waits has got.
     #[inline]
     #[must_use]
-    pub fn confirmation(&self, waits: WaitSet, peers: &Peers) -> Confirmation {
+    pub(crate) fn confirmation(&self, waits: WaitSet, peers: &Peers) -> Confirmation {
         let own = self.numbered().filter(|&(number, _)| waits.has(number));
         let confirmations = own.map(|(number, wait)| match self.outcomes.outcome(number) {
             Some(WaitOutcome::Met | WaitOutcome::LeaseOver) => Confirmation::Complete,
@@ -173,7 +166,7 @@ impl SentCopies {
 
     /// A node that is still awaited, or else the one that was awaited longest. None if that was the journal.
     #[must_use]
-    pub fn slowest_receiver(&self) -> Option<NodeId> {
+    pub(crate) fn slowest_receiver(&self) -> Option<NodeId> {
         let open = self.numbered().find(|&(number, _)| self.outcomes.outcome(number).is_none());
         let number = open.map(|(number, _)| number).or_else(|| self.outcomes.last_ended())?;
         self.waits[usize::from(number)].node()
@@ -188,7 +181,7 @@ mod tests {
     fn a_write_needs_only_its_own_waits_and_all_that_share_the_last_bit() {
         let peers = Peers::new(1, &Arc::default());
         let waits: Vec<_> = (0..70).map(|node| WriteWait::Mirror(NodeId(node))).collect();
-        let sent = SentCopies::new(&waits, 0, Timestamp::default());
+        let sent = SentCopies::new(&waits, Timestamp::default());
         sent.pending().take(69).for_each(|(_, wait)| wait.end(WaitOutcome::Met));
         let is_complete = |number| {
             let mut waits = WaitSet::default();

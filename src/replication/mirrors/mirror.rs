@@ -4,7 +4,7 @@ use super::credit::MirrorCredit;
 use super::lease::{HeldMirrorLease, HeldMirrorLeases};
 use super::table::Residency;
 use bytes::Bytes;
-use ringcached_calls::Value;
+use ringcached_delivery::Value;
 use ringcached_protocol::item::{
     Expiry, ItemFacts, Key, Outcome, Response, Timestamp, Ttl, Version,
 };
@@ -80,7 +80,7 @@ impl Mirror {
             idle_s: 0,
             was_fetched: true,
             is_stale: false,
-            value_len: self.value().len(),
+            value_len: self.value().bytes().len(),
             footprint: 0,
         };
         let outcome = Outcome::Found { won: false, lost: false };
@@ -189,7 +189,7 @@ impl MirrorFetch {
     pub fn confirm(&self, response: &Response, terms: MirrorTerms) -> bool {
         let value_len = response.found().map(|facts| facts.value_len);
         let is_confirmed = self.held().is_some_and(|held| {
-            held.version.0 == terms.version && Some(held.value().len()) == value_len
+            held.version.0 == terms.version && Some(held.value().bytes().len()) == value_len
         });
         self.is_disproved.set(!is_confirmed);
         is_confirmed

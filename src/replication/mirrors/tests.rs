@@ -1,7 +1,7 @@
 use super::hot::HotMirrors;
 use super::*;
 use bytes::Bytes;
-use ringcached_calls::Value;
+use ringcached_delivery::Value;
 use ringcached_protocol::item::{ItemFacts, Key, Ttl, Version};
 use ringcached_store::StoreConfig;
 use ringcached_wire::{MirrorLease, MirrorTerms};
@@ -95,7 +95,7 @@ impl Scene {
             idle_s: 0,
             was_fetched: true,
             is_stale: false,
-            value_len: value.len(),
+            value_len: value.bytes().len(),
             footprint: 0,
         };
         let lease = MirrorLease { number: 0, duration_ms: 2 * TERM_MS };

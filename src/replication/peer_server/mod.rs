@@ -179,8 +179,7 @@ impl PeerServer {
                 acknowledge(link, *call, self.remotes.inherit(entries, self.cluster_clock.now()));
             }
             &Message::HandOverRemovals(HandOverRemovals { call, removals }) => {
-                let seed = self.worker.router().seed();
-                acknowledge(link, call, self.worker.removals().inherit(removals, seed));
+                acknowledge(link, call, self.worker.removals().inherit(removals));
             }
             Message::SampledAccesses(batch) => self.forecast.receive(link.node(), batch),
             Message::PathProbe(probe) => acknowledge(link, probe.call, true),

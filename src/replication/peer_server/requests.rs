@@ -6,7 +6,7 @@ use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
 use crate::worker::flash_wait::FlashWait;
 use crate::worker::replies::{PendingReplies, ReplyBuilder};
-use ringcached_calls::{Replies, Timer, respond, room_on_link};
+use ringcached_calls::{Timer, respond, room_on_link};
 use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
@@ -61,7 +61,10 @@ impl RequestServer {
         worker.store().flash()?;
         let requests =
             message.requests.iter().map(|&ForwardedRequest { key, op, wanted, tag, .. }| {
-                (Request { key: worker.router().hashed(key), op, wanted }, tag)
+                (
+                    Request { key: worker.router().hashed(key), op, wanted },
+                    tag.is_some_and(|tag| !tag.attempt.is_first()),
+                )
             });
         FlashWait::begin(worker, requests, self.room_on(link).min(message.room_bytes as usize))
     }
@@ -78,9 +81,8 @@ impl RequestServer {
         now: Timestamp,
     ) {
         if !self.may_execute(link, message, now) {
-            let mut replies = Replies::default();
-            message.requests.iter().for_each(|_| replies.push(Reply::Refused));
-            return replies.send(link, message.call);
+            let refusals = ReplyBuilder::refuse(message.requests.len());
+            return refusals.into_replies(self.worker.rpc().peers()).send(link, message.call);
         }
         let replies = self.run(link, message, loaded, now);
         let waker = replies.copies().map(|_| self.jobs.next_waker());
@@ -180,7 +182,7 @@ impl RequestServer {
         let Some(sent) = replies.copies() else { return };
         let waited = now.since(sent.at);
         if self.stats.slow_log.is_slow(waited)
-            && let Some(replica) = sent.slowest_receiver()
+            && let Some(replica) = replies.slowest_replica()
         {
             self.delays.record_replica_wait(self.worker.number(), replica, waited, now);
         }
@@ -269,11 +271,11 @@ mod tests {
     }
 
     #[test]
-    fn a_value_without_room_holds_back_its_key_and_no_other() {
+    fn a_value_without_room_holds_back_no_other_key() {
         let parts = only_primary();
         replies(&parts, 0, &["set a 0 0 6\r\naaaaaa\r\n", "set b 0 0 2\r\nbb\r\n"]);
-        let requests = ["get a\r\n", "gat 9 a\r\n", "delete a\r\n", "get b\r\n"];
-        assert_eq!(replies(&parts, 9, &requests), [Value(6), Postponed(6), Postponed(0), Value(2)]);
+        let requests = ["get a\r\n", "gat 9 a\r\n", "get b\r\n"];
+        assert_eq!(replies(&parts, 9, &requests), [Value(6), Postponed(6), Value(2)]);
         assert_eq!(replies(&parts, 9, &["get a\r\n"]), [Value(6)]);
         assert_eq!(parts.telemetry.stats.sums_for_peers().cmd_touch, 0);
     }

@@ -12,8 +12,6 @@ use std::cmp::Reverse;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteFate {
     Executed(Receipt),
-    /// It has changed nothing, and a later write of its batch has been executed.
-    WithoutEffect,
     /// It has had no effect on the present version.
     NotExecuted,
     /// A link is missing.
@@ -34,7 +32,6 @@ pub(super) fn trace(
     // A `touch` keeps its version, and so comes after the write that has made that.
     receipts.sort_unstable_by_key(|receipt| Reverse((receipt.version, receipt.replaced)));
     let mut reached = present;
-    let mut is_overtaken = false;
     for receipt in receipts {
         // An owner that is not given a value keeps a tombstone just below its version.
         if reached != receipt.version && reached != receipt.version.predecessor() {
@@ -43,13 +40,10 @@ pub(super) fn trace(
         if receipt.write == write {
             return WriteFate::Executed(receipt);
         }
-        is_overtaken |= receipt.write.follows(write);
         reached = reached.min(receipt.replaced);
     }
     if reached.unix_ms() + CLOCK_LAG_MS >= sent.unix_ms() {
         WriteFate::Unknown
-    } else if is_overtaken {
-        WriteFate::WithoutEffect
     } else {
         WriteFate::NotExecuted
     }
@@ -74,7 +68,7 @@ mod tests {
     }
 
     fn other(replaced_ms: u64, ms: u64) -> Receipt {
-        receipt(WriteId::of_batch(ms), replaced_ms, ms)
+        receipt(WriteId(ms), replaced_ms, ms)
     }
 
     fn fate(receipts: &[Receipt], present_ms: u64) -> WriteFate {
@@ -116,11 +110,5 @@ mod tests {
     fn a_withheld_value_counts_as_its_version() {
         let own = receipt(WRITE, 50, 101);
         assert_eq!(trace(vec![own], at(101).predecessor(), WRITE, SENT), WriteFate::Executed(own));
-    }
-
-    #[test]
-    fn a_write_is_not_executed_after_a_later_one_of_its_batch() {
-        assert_eq!(fate(&[receipt(WriteId(0x7002), 50, 101)], 101), WriteFate::WithoutEffect);
-        assert_eq!(fate(&[receipt(WriteId(0x7000), 50, 101)], 101), WriteFate::NotExecuted);
     }
 }

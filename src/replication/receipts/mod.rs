@@ -15,7 +15,7 @@ use disputed::DisputedReceipts;
 use lineage::{WriteFate, trace};
 use log::ReceiptLog;
 use retries::RetryTimes;
-use ringcached_protocol::item::{Meta, Op, Outcome, StoreMode, Timestamp, Version};
+use ringcached_protocol::item::{Meta, Op, Outcome, Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::Precedent;
 use ringcached_sync::Locked;
@@ -189,7 +189,7 @@ impl Receipts {
                 });
                 if is_newer { Decision::Spare } else { Decision::Execute }
             }
-            _ => Decision::GiveUp,
+            (WriteAttempt::First { .. } | WriteAttempt::Relayed { .. }, _) => Decision::Execute,
         }
     }
 
@@ -249,18 +249,6 @@ fn decide_retry(op: &Op<'_>, fate: WriteFate, has_item: bool) -> Decision {
         }
         (_, WriteFate::Executed(receipt)) => Decision::Replay(receipt.outcome, receipt.version),
         (_, WriteFate::NotExecuted) | (Op::Get(_), WriteFate::Unknown) => Decision::Execute,
-        (_, WriteFate::WithoutEffect) => failed_condition(op)
-            .map_or(Decision::GiveUp, |outcome| Decision::Replay(outcome, Version::ZERO)),
         (_, WriteFate::Unknown) => Decision::GiveUp,
-    }
-}
-
-/// The outcome of a write that has found an item and left it as it was, if there is only one reason why.
-fn failed_condition(op: &Op<'_>) -> Option<Outcome> {
-    match op {
-        Op::Store(write) if write.mode == StoreMode::Add => Some(Outcome::NotStored),
-        Op::Store(write) if write.compare.is_some() => Some(Outcome::Exists),
-        Op::Delete(delete) if delete.compare.is_some() => Some(Outcome::Exists),
-        _ => None,
     }
 }

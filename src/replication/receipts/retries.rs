@@ -55,7 +55,7 @@ mod tests {
         let receipts = Receipts::new(NodeId(1), now);
         let decide = |key: &str, attempt| {
             let key = HashedKey::new(0, Key::new(key.as_bytes()).unwrap());
-            let tag = WriteTag { id: WriteId::of_batch(1), attempt };
+            let tag = WriteTag { id: WriteId(1), attempt };
             let op = Op::Delete(Delete::default());
             let mut decision = Decision::Execute;
             let veto = |precedent: Precedent<'_>| {

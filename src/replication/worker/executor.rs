@@ -22,7 +22,7 @@ use ringcached_store::{
     SharedValue, StoreFlash, StoredItem, WorkerStore, WritePace,
 };
 use ringcached_telemetry::SampledOp;
-use ringcached_wire::{QueuedChange, Role, WriteAttempt, WriteId, WriteTag};
+use ringcached_wire::{QueuedChange, Role, WriteAttempt, WriteTag};
 use std::cell::Cell;
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
@@ -30,7 +30,7 @@ use std::cell::Cell;
 pub(crate) const EXPIRY_SLACK_S: u32 = 2;
 
 /// Executes the requests of one batch, and collects the copies of what they write. Those are sent
-/// when it [finishes](Self::finish), or else when it is dropped, so not even a panic loses them.
+/// when it finishes, or else when it is dropped, so not even a panic loses them.
 pub struct Executor<'a> {
     worker: &'a Worker,
     /// None until something is written in a cluster. It is boxed, because every batch of reads moves the
@@ -42,8 +42,6 @@ pub struct Executor<'a> {
     last_version: Version,
     /// The tag of the current request, if it has come with one, and what has been decided about it.
     tagged: Option<(WriteTag, Decision)>,
-    /// The ID of the last write.
-    write: WriteId,
     /// Whether the last write has found no room even to delete the item that it outdates.
     has_left_old_item: bool,
     /// The values that were loaded from flash for these requests.
@@ -86,7 +84,6 @@ impl<'a> Executor<'a> {
             mirroring_writer: None,
             last_version: Version::ZERO,
             tagged: None,
-            write: WriteId::default(),
             has_left_old_item: false,
             loaded: None,
         }
@@ -102,13 +99,6 @@ impl<'a> Executor<'a> {
     #[inline]
     pub(super) fn load_of(&self, key: HashedKey<'_>) -> Option<&'a FlashLoad> {
         self.loaded?.load_of(key.hash)
-    }
-
-    /// The ID under which the last request has written, if it has changed anything.
-    #[inline]
-    #[must_use]
-    pub fn last_write(&self) -> WriteId {
-        self.write
     }
 
     /// After a request has found [no room](Outcome::NoRoom): whether the item that it outdates may
@@ -143,6 +133,11 @@ impl<'a> Executor<'a> {
     }
 
     #[inline]
+    fn is_repeated(&self) -> bool {
+        self.tagged.is_some_and(|(tag, _)| !tag.attempt.is_first())
+    }
+
+    #[inline]
     fn is_retry(&self) -> bool {
         self.tagged.is_some_and(|(tag, _)| tag.attempt.is_retry())
     }
@@ -150,7 +145,7 @@ impl<'a> Executor<'a> {
     /// Sends the copies of all requests, if they have any.
     #[inline]
     #[must_use]
-    pub fn finish(mut self) -> Option<SentCopies> {
+    pub(crate) fn finish(mut self) -> Option<SentCopies> {
         self.send_copies()
     }
 
@@ -163,21 +158,9 @@ impl<'a> Executor<'a> {
         Some(replicator.send(&sender, copy_memory))
     }
 
-    /// Whether there is anything to send.
-    #[must_use]
-    pub fn has_copies(&self) -> bool {
-        self.copies.as_ref().is_some_and(|copies| !copies.is_empty())
-    }
-
-    /// The bytes of the keys and values to send.
-    #[inline]
-    pub fn copied_bytes(&self) -> usize {
-        self.copies.as_deref().map_or(0, CopyBatch::bytes)
-    }
-
     /// Whether there are so many copies that further writes belong in another batch.
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.copies.as_deref().is_some_and(CopyBatch::is_full)
     }
 
@@ -306,7 +289,7 @@ impl<'a> Executor<'a> {
         {
             return Err(NotExecuted::NeedsFlashWait);
         }
-        let is_needed = needs_old_value(&request.op, self.tagged.map(|(tag, _)| tag));
+        let is_needed = needs_old_value(&request.op, self.is_repeated());
         let pinned =
             is_needed.then(|| flash.pin(request.key, self.now(), self.load_of(request.key)));
         pinned.transpose().map_err(|OnFlash| NotExecuted::NeedsFlashWait)
@@ -375,7 +358,7 @@ impl<'a> Executor<'a> {
     /// Executes a plain read as the primary, if the value has at most `room_bytes`. Returns none, and
     /// leaves no trace, if the request needs more than that one lookup.
     #[inline]
-    pub(super) fn read_within(
+    pub fn read_within(
         &self,
         request: &Request<'_>,
         room_bytes: usize,
@@ -537,8 +520,7 @@ impl<'a> Executor<'a> {
     /// A bridge withholds values that may be old. Only the first attempt at an unconditional write is sure to be new.
     #[inline]
     fn exporter_for(&self, op: &Op<'_>) -> Exporter<'a> {
-        let is_repeated = self.tagged.is_some_and(|(tag, _)| !tag.attempt.is_first());
-        if is_repeated || op.builds_on_old_value() {
+        if self.is_repeated() || op.builds_on_old_value() {
             self.worker.trust.exporter()
         } else {
             Exporter::of_new_values()
@@ -548,18 +530,18 @@ impl<'a> Executor<'a> {
     /// Records that the current request has left this item, and returns the receipts for its copies.
     #[inline]
     fn issue_receipt(
-        &mut self,
+        &self,
         key: KeyHash,
         write: &AppliedWrite<'_, '_>,
         item: &StoredItem<'_>,
     ) -> CopiedReceipts {
-        self.write = match self.tagged {
+        let id = match self.tagged {
             Some((tag, _)) if write.is_executed() => tag.id,
             // A write that was not executed may still have left a tombstone, which is not its effect.
-            _ if write.is_executed() || item.is_tombstone() => self.worker.next_write_ids(),
+            _ if write.is_executed() || item.is_tombstone() => self.worker.next_write_id(),
             _ => return CopiedReceipts::new(),
         };
-        self.worker.receipts.issue(write.receipt(key, self.write, item), self.worker.number)
+        self.worker.receipts.issue(write.receipt(key, id, item), self.worker.number)
     }
 
     /// What a write is about to replace, if any remote cares.

@@ -7,7 +7,6 @@ use crate::worker::Worker;
 use ringcached_protocol::item::{Meta, Op, Request, Timestamp, reads_only};
 use ringcached_ring::KeyHash;
 use ringcached_store::{DiskBacklog, FlashLoad, StoredItem, WritePace};
-use ringcached_wire::WriteTag;
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::task::Waker;
@@ -22,19 +21,19 @@ pub struct FlashWait {
 }
 
 impl FlashWait {
-    /// Begins to load what these requests need, as far as `room_bytes` suffice for their replies. Returns none
-    /// if they can be executed at once.
+    /// Begins to load what these requests need, as far as `room_bytes` suffice for their replies. Each comes with
+    /// whether it is a retry or a cleanup. Returns none if they can be executed at once.
     #[inline]
     pub fn begin<'a>(
         worker: &Worker,
-        requests: impl Iterator<Item = (Request<'a>, Option<WriteTag>)>,
+        requests: impl Iterator<Item = (Request<'a>, bool)>,
         room_bytes: usize,
     ) -> Option<Box<Self>> {
         worker.store().flash()?;
         let mut wait = Self::default();
         let mut room_bytes = room_bytes;
-        for (request, tag) in requests {
-            wait.add(worker, &request, tag, &mut room_bytes);
+        for (request, is_repeated) in requests {
+            wait.add(worker, &request, is_repeated, &mut room_bytes);
         }
         (!wait.loads.is_empty() || wait.backlog.is_some()).then(|| {
             wait.loads.sort_unstable_by_key(FlashLoad::hash);
@@ -58,18 +57,18 @@ impl FlashWait {
         &mut self,
         worker: &Worker,
         request: &Request<'_>,
-        tag: Option<WriteTag>,
+        is_repeated: bool,
         room_bytes: &mut usize,
     ) {
         let Some(flash) = worker.store().flash() else { return };
         if !request.reads() && self.backlog.is_none() {
             self.backlog = flash.backlog(WritePace::Client, || request.op.value().len());
         }
-        if !needs_old_value(&request.op, tag) {
+        if !needs_old_value(&request.op, is_repeated) {
             return;
         }
         let now = worker.now();
-        // The requests for one key are next to each other.
+        // A key may be read twice in a row.
         let is_loading = self.loads.last().is_some_and(|load| load.hash() == request.key.hash);
         let load = |item: &StoredItem<'_>| {
             let meta = item.meta();
@@ -80,7 +79,7 @@ impl FlashWait {
             if is_returned {
                 *room_bytes = room_bytes.checked_sub(item.value_len())?;
             }
-            let is_needed = is_returned || rewrites(&request.op, tag, &meta, now);
+            let is_needed = is_returned || rewrites(&request.op, is_repeated, &meta, now);
             (is_needed && !is_loading).then(|| flash.load(request.key, item, worker.number()))?
         };
         self.loads.extend(worker.store().peek(request.key, now, load).flatten());
@@ -105,16 +104,11 @@ impl FlashWait {
 /// Whether a request may return or keep the value that it finds. A repeated write may have to send the other
 /// owners the item that its first attempt has left.
 #[inline]
-pub(super) fn needs_old_value(op: &Op<'_>, tag: Option<WriteTag>) -> bool {
-    op.builds_on_old_value() || is_repeated(tag)
+pub(super) fn needs_old_value(op: &Op<'_>, is_repeated: bool) -> bool {
+    op.builds_on_old_value() || is_repeated
 }
 
 /// Whether a request that [needs the old value](needs_old_value) does more than read this item.
-fn rewrites(op: &Op<'_>, tag: Option<WriteTag>, item: &Meta, now: Timestamp) -> bool {
-    is_repeated(tag) || !matches!(op, Op::Get(get) if reads_only(get, Some(item), now))
-}
-
-#[inline]
-fn is_repeated(tag: Option<WriteTag>) -> bool {
-    tag.is_some_and(|tag| !tag.attempt.is_first())
+fn rewrites(op: &Op<'_>, is_repeated: bool, item: &Meta, now: Timestamp) -> bool {
+    is_repeated || !matches!(op, Op::Get(get) if reads_only(get, Some(item), now))
 }

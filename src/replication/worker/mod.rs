@@ -24,6 +24,7 @@ use crate::worker::sampling::Sampler;
 use bytes::Bytes;
 use ringcached_calls::{CallOutcome, Completion, Rpc};
 use ringcached_cluster::{ClusterView, OnRing, ReadFrom};
+use ringcached_delivery::CleanupList;
 use ringcached_namespace::Copies;
 use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
 use ringcached_recovery::{ClientHold, Exporter, Trust};
@@ -58,8 +59,7 @@ pub struct Worker {
     counters: Arc<Counters>,
     sampler: Sampler,
     batch: CurrentBatch,
-    /// The number of the last batch of [write IDs](Self::next_write_ids).
-    write_batch: Cell<u64>,
+    last_write: Cell<u64>,
 
     // The parts that decide what a batch may do.
     clock: Arc<Clock>,
@@ -117,7 +117,7 @@ impl Worker {
             counters: Arc::clone(parts.telemetry.stats.counters(number)),
             sampler: Sampler::new(number),
             batch: CurrentBatch { began: Cell::new(parts.clock.now()), ..CurrentBatch::default() },
-            write_batch: Cell::new(first_write_batch(parts)),
+            last_write: Cell::new(first_write_id(parts)),
             clock: Arc::clone(&parts.clock),
             authority: Arc::clone(&parts.authority),
             trust: Arc::clone(&parts.trust),
@@ -251,18 +251,24 @@ impl Worker {
     /// at this time of the node's clock.
     #[cold]
     pub fn remove_later(&self, key: HashedKey<'_>, accepted: Timestamp) {
-        self.removals.add(key, self.next_write_ids(), accepted);
+        self.removals().remove_later(key.bytes(), self.next_write_id().0, accepted);
     }
 
     pub(crate) fn receipts(&self) -> &Receipts {
         &self.receipts
     }
 
-    /// The first of [`WriteId::POSITIONS`] IDs that no other write has.
+    /// An ID that no other write has.
     #[inline]
-    pub fn next_write_ids(&self) -> WriteId {
-        self.write_batch.set(self.write_batch.get().wrapping_add(1));
-        WriteId::of_batch(self.write_batch.get())
+    pub fn next_write_id(&self) -> WriteId {
+        self.last_write.set(self.last_write.get().wrapping_add(1));
+        WriteId(self.last_write.get())
+    }
+
+    /// The other clusters that this node follows or keeps informed.
+    #[inline]
+    pub fn remotes(&self) -> &Remotes {
+        &self.remotes
     }
 
     /// Whether a request may have to wait: the cluster has other nodes, or is to have them, or looks
@@ -380,7 +386,7 @@ impl Worker {
 
 /// Each worker counts from a point of its own. Two writes are only confused if they have the same key and
 /// the same 64 bits within seconds.
-fn first_write_batch(parts: &ReplicationParts) -> u64 {
+fn first_write_id(parts: &ReplicationParts) -> u64 {
     let worker = parts.workers.fetch_add(1, Ordering::Relaxed);
     let origin = [parts.me.0, parts.clock.now().unix_ms(), worker];
     xxh3_64(origin.map(u64::to_le_bytes).as_flattened())

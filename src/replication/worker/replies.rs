@@ -13,7 +13,7 @@ use ringcached_namespace::Copies;
 use ringcached_protocol::item::{
     Failure, ItemFacts, Op, Outcome, Request, Response, Ttl, Version, Wanted, WantedValue,
 };
-use ringcached_ring::{KeyHash, NodeId};
+use ringcached_ring::NodeId;
 use ringcached_store::{
     FlashLoad, FlashReadError, INLINE_VALUE_BYTES_MAX, SharedValue, Store, StoredItem,
 };
@@ -21,7 +21,8 @@ use ringcached_wire::{MirrorRequest, MirrorTerms, Reply, Role, WriteAttempt, Wri
 use smallvec::SmallVec;
 use std::task::Waker;
 
-/// Executes requests one after the other, and collects their replies.
+/// Executes requests one after the other, and collects their replies. Every write of a cluster passes through it,
+/// whether a client, a proxy or another node has sent it.
 pub struct ReplyBuilder<'a> {
     worker: &'a Worker,
     executor: Executor<'a>,
@@ -30,8 +31,6 @@ pub struct ReplyBuilder<'a> {
     room_bytes: usize,
     /// The part of that which the replies may take.
     value_bytes_max: usize,
-    /// The key of the last request and its reply, if that request was not executed.
-    last_skipped: Option<(KeyHash, Reply<()>)>,
     replies: Replies,
     awaited: SmallVec<[AwaitedCopies; 1]>,
 }
@@ -67,10 +66,17 @@ impl<'a> ReplyBuilder<'a> {
             role,
             room_bytes,
             value_bytes_max: room_bytes,
-            last_skipped: None,
             replies,
             awaited: SmallVec::new(),
         }
+    }
+
+    /// The replies to a call of which none of this many requests is executed.
+    #[must_use]
+    pub fn refuse(requests: usize) -> PendingReplies {
+        let mut replies = Replies::default();
+        (0..requests).for_each(|_| replies.push(Reply::Refused));
+        PendingReplies { replies, awaited: SmallVec::new(), copies: None }
     }
 
     /// Postpones values beyond this many bytes, even if the caller has room for them.
@@ -121,9 +127,6 @@ impl<'a> ReplyBuilder<'a> {
         if let Some(load) = self.executor.load_of(request.key) {
             self.settle_load(request, reply, load);
         }
-        let is_skipped =
-            matches!(reply, Reply::Refused | Reply::Postponed { .. } | Reply::Unreadable);
-        self.last_skipped = is_skipped.then_some((request.key.hash, reply));
         reply
     }
 
@@ -180,7 +183,7 @@ impl<'a> ReplyBuilder<'a> {
     /// Answers the usual read with the same lookup that finds out whether its value fits.
     #[inline]
     fn read_at_once(&mut self, request: &Request<'_>, placed: &PlacedKey) -> Option<Reply<()>> {
-        let is_usual = request.reads() && self.role == Role::Primary && self.last_skipped.is_none();
+        let is_usual = request.reads() && self.role == Role::Primary;
         if !is_usual || !self.may_execute(request, placed) {
             return None;
         }
@@ -198,22 +201,13 @@ impl<'a> ReplyBuilder<'a> {
         placed: &PlacedKey,
         held: Version,
     ) -> Option<Reply<()>> {
-        // A request must not overtake an earlier one for its key.
-        let earlier = self.last_skipped.filter(|&(hash, _)| hash == request.key.hash);
-        match earlier {
-            Some((_, Reply::Unreadable)) if request.reads() => return Some(Reply::Unreadable),
-            Some((_, Reply::Refused | Reply::Unreadable)) => return Some(Reply::Refused),
-            _ => {}
+        if !request.reads()
+            && let Some(failure) = self.worker.write_refusal()
+        {
+            return Some(Reply::Failed(failure));
         }
-        if earlier.is_none() {
-            if !request.reads()
-                && let Some(failure) = self.worker.write_refusal()
-            {
-                return Some(Reply::Failed(failure));
-            }
-            if !self.may_execute(request, placed) {
-                return Some(Reply::Refused);
-            }
+        if !self.may_execute(request, placed) {
+            return Some(Reply::Refused);
         }
         let value_len = self.value_len(request, held);
         if let Some(copy_len) = self.excess_copy_len(request) {
@@ -222,7 +216,7 @@ impl<'a> ReplyBuilder<'a> {
         let has_room =
             self.replies.value_bytes() + value_len <= self.value_bytes_max || value_len == 0;
         let may_copy = request.never_writes() || !self.executor.is_full();
-        (earlier.is_some() || !has_room || !may_copy).then_some(Reply::Postponed { value_len })
+        (!has_room || !may_copy).then_some(Reply::Postponed { value_len })
     }
 
     /// The length of the value that a write would send to the replicas, if there is no room for that.
@@ -460,8 +454,14 @@ pub struct PendingReplies {
 
 impl PendingReplies {
     /// The copies in flight, if the call has written anything.
-    pub fn copies(&self) -> Option<&SentCopies> {
+    pub(crate) fn copies(&self) -> Option<&SentCopies> {
         self.copies.as_ref()
+    }
+
+    /// A node that has yet to acknowledge its copies, or else the one that was awaited longest.
+    #[inline]
+    pub fn slowest_replica(&self) -> Option<NodeId> {
+        self.copies.as_ref()?.slowest_receiver()
     }
 
     /// The bytes of the values in the replies.

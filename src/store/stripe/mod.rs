@@ -105,6 +105,7 @@ impl Stripe {
     }
 
     /// See [`Store::apply_unless`](crate::Store::apply_unless).
+    #[inline]
     pub(crate) fn apply<R>(
         &mut self,
         shared: &StoreShared,

@@ -61,11 +61,7 @@ fn the_variants_in_messages_never_change() {
     check(&request(&[1]), "mode: ", "Set Add Replace Append Prepend Import");
     check(&request(&[3]), "kind: ", "Increment Decrement");
     check(&request(&[4, 0, 0]), "value: ", "No Yes Unless");
-    check(
-        &request(&[4, 0, 0, 0, 0, 0, 0, 1, 0]),
-        "attempt: ",
-        "First Retry Inquiry Removal Relayed Undo",
-    );
+    check(&request(&[4, 0, 0, 0, 0, 0, 0, 1, 0]), "attempt: ", "First Retry Removal Relayed Undo");
     check(
         &[1, 0, 1],
         "replies: [",

@@ -8,10 +8,10 @@ use crate::harness::random::Random;
 use crate::harness::shutdown::Leaving;
 use crate::harness::world::{World, client_address, node_at};
 use ringcached_client::internal::{
-    BatchPace, ClusterRing, Dispatch, DispatchPolicy, JournalUpdate, LinkKind, ReplyRoom,
-    RequestSet, TICK_MS,
+    ClusterRing, Dispatch, DispatchPolicy, JournalUpdate, LinkKind, TICK_MS,
 };
 use ringcached_connections::{ConnectionHandler, Next, Output};
+use ringcached_delivery::{BatchPace, ReplyRoom, RequestSet};
 use ringcached_frontend::Session;
 use ringcached_protocol::item::Timestamp;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};

@@ -79,7 +79,7 @@ impl World {
             Some(ringcached_recovery::epochs::encode_epochs(&up.controller.save_epochs()));
         snapshot.outbox =
             up.parts.remotes.save(up.parts.cluster_clock.now()).as_ref().map(SavedOutbox::to_bytes);
-        snapshot.removals = up.parts.removals.save();
+        snapshot.removals = up.parts.removals.encode(usize::MAX);
         snapshot
     }
 }

@@ -17,7 +17,7 @@ use ringcached_cluster::{
 use ringcached_control::{
     ControlEffect, Controller, ControllerConfig, DiscoveryScope, FailoverMode, TickPace,
 };
-use ringcached_frontend::{Remover, Session};
+use ringcached_frontend::{Session, run_remover};
 use ringcached_gossip::{Agent, GossipConfig};
 use ringcached_links::{Link, PEER_IDLE_MS};
 use ringcached_node::testing::{NodeHost, NodeParts, OutboxReporter};
@@ -163,7 +163,7 @@ pub(crate) struct Up {
     ticked_at_ms: u64,
     /// The work of the transfer thread.
     transfer: SlotTransfer,
-    remover: Remover,
+    remover: std::pin::Pin<Box<dyn Future<Output = ()>>>,
     reporter: OutboxReporter,
     pub(crate) disk: Option<NodeDisk>,
     pub(crate) agent: Agent,
@@ -431,7 +431,7 @@ impl World {
             &NodeHost::in_cluster(),
         ));
         let parts = Arc::clone(&node.replication);
-        parts.removals.restore(snapshot.removals(), layout.seed);
+        parts.removals.restore(snapshot.removals());
         let reporter = self.start_relay(&node, snapshot);
         let others = if has_seeds && !self.has_one_node() { self.nodes.len() } else { 0 };
         let seeds: Vec<SocketAddr> = (0..others).map(address).collect();
@@ -460,7 +460,7 @@ impl World {
             has_controller,
             ticked_at_ms: self.now_ms(),
             transfer,
-            remover: Remover::new(&node.worker(1)),
+            remover: Box::pin(run_remover(node.worker(1))),
             reporter,
             disk,
             agent,
@@ -680,10 +680,7 @@ impl World {
 
     /// Whether a node has yet to remove a key, because a write of it has failed there.
     pub(crate) fn owes_removal(&self, number: usize, key: &str) -> bool {
-        self.nodes[number].up.as_ref().is_some_and(|up| {
-            !up.parts.removals.is_empty()
-                && up.parts.removals.tag_of(up.parts.view.load().hash(key.as_bytes())).is_some()
-        })
+        self.nodes[number].up.as_ref().is_some_and(|up| up.parts.removals.has_key(key.as_bytes()))
     }
 
     pub(crate) fn is_stalled(&self, number: usize) -> bool {
@@ -788,7 +785,7 @@ impl World {
                 up.transfer.step(now, Waker::noop());
             }
             if is_running && !up.parts.removals.is_empty() {
-                up.remover.poll(Waker::noop());
+                _ = up.remover.as_mut().poll(&mut std::task::Context::from_waker(Waker::noop()));
             }
             if self.remotes.is_some() && (now_ms + 70 * number as u64).is_multiple_of(REPORT_MS) {
                 up.reporter.tick();

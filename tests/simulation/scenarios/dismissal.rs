@@ -149,7 +149,8 @@ fn drained_seeds_are_not_awaited_after_a_restart() {
 fn the_keys_of_dismissed_nodes_get_new_owners_at_once() {
     let mut world = cluster(4);
     (2..5).for_each(|node| world.kill(node));
-    advance(&mut world, 8000);
+    // The failover has to be over, because even a dismissed node's lease is outwaited.
+    advance(&mut world, 15_000);
     dismiss(&mut world, &[2, 3, 4]);
     let ring = world.nodes[1].up.as_ref().unwrap().controller.save_ring().unwrap();
     assert_eq!((ring.nodes().len(), hits(&mut world, 1)), (2, KEYS));

@@ -352,8 +352,12 @@ fn a_late_copy_does_not_undo_a_touch() {
         let link = |world: &World, at: usize, to| {
             Arc::clone(&world.nodes[at].up.as_ref().unwrap().links[&to].link)
         };
+        // A client that went away would have its key removed.
+        let mut clients = Vec::new();
         let mut copies = [first, &format!("touch hot {ttl}\r\n")].map(|change| {
-            assert_eq!(Client::new(primary).begin(&mut world, change), None);
+            let mut client = Client::new(primary);
+            assert_eq!(client.begin(&mut world, change), None);
+            clients.push(client);
             link(&world, primary, replica).take_outgoing()
         });
         copies.reverse();

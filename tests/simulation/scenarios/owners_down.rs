@@ -213,6 +213,8 @@ fn fallback_nodes_serve_keys_until_an_owner_returns() {
                 let answers = ask_both(&mut world, &mut clients, &format!("get {key}\r\n"));
                 assert_eq!(answers, [hit(key, "new"), hit(key, "new")], "seed {seed}");
             }
+            // A local read takes no time.
+            world.step();
         }
         advance(&mut world, 500);
         for key in &keys {

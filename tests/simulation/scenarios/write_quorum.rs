@@ -138,6 +138,8 @@ fn a_minority_refuses_writes_before_it_would_empty_the_cache_of_the_majority() {
     advance(&mut world, DETECTION_MS);
     let thousands = (0..1200).position(|batch| {
         let deletes: Vec<_> = (0..1000).map(|number| format!("md {batch}-{number}\r\n")).collect();
+        // Once the node has a ring of its own, its writes take no time.
+        world.step();
         ask(&mut world, &mut Client::new(0), &deletes.concat()).ends_with(REFUSED)
     });
     assert!(thousands > Some(700), "{thousands:?}");

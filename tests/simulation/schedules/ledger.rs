@@ -406,7 +406,7 @@ fn value_at(world: &World, node: usize, key: &str) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
     use crate::harness::run::{Plan, advance, wait_until_settled};
-    use ringcached_wire::WriteId;
+    use ringcached_delivery::CleanupList;
 
     const KEY: &str = "changed-0";
 
@@ -440,9 +440,7 @@ mod tests {
         /// Has a node carry out a removal that doesn't spare the value, and lets the network heal.
         fn remove_through(&mut self, node: usize) {
             let parts = self.world.nodes[node].up.as_ref().unwrap().parts.clone();
-            let seed = parts.view.load().read_table().seed();
-            let key = HashedKey::new(seed, Key::new(KEY.as_bytes()).unwrap());
-            parts.removals.add(key, WriteId(1), parts.clock.now());
+            (&*parts.removals).remove_later(KEY.as_bytes(), 1, parts.clock.now());
             while self.world.owes_removal(node, KEY) {
                 self.step();
             }

@@ -5,7 +5,7 @@ use super::{Dispatch, KeptWaker};
 use crate::cluster::clock::ClockHistory;
 use crate::cluster::ledger::{Ledger, List};
 use crate::cluster::peer::{ClockOffset, LinkJob, LinkKind};
-use crate::cluster::pending::PendingFlush;
+use ringcached_delivery::{CleanupList, Deadline, DeadlineCheck, PendingFlush};
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Timestamp};
 use ringcached_protocol::memcache::text::reply;
 use ringcached_protocol::mux::{FlushTiming, MuxFlush, MuxResult};
@@ -35,7 +35,7 @@ pub enum FlushOutcome {
 #[derive(Debug)]
 pub(super) struct OpenFlush {
     flush: PendingFlush,
-    deadline: Timestamp,
+    deadline: Deadline,
     /// The peer that has it, or is about to be sent it.
     asked: Option<usize>,
     /// When the next attempt may begin.
@@ -60,10 +60,10 @@ impl Dispatch {
     pub fn submit_flush(&mut self, prefix: &[u8], due: Timestamp, now: Timestamp) -> u64 {
         let flush =
             PendingFlush { write: self.next_write(), prefix: prefix.into(), due_ms: due.unix_ms() };
-        let deadline = now.after_ms(self.policy.deadline_ms);
+        let deadline = Deadline::new(now, self.policy.deadline_ms);
         // A flush cannot wait for every orphan, but those may land after it unless it is due much later.
-        if due < deadline {
-            self.orphans.overtake_all(prefix);
+        if due < deadline.at() {
+            self.ledger.change_orphans(|orphans| orphans.overtake_all(prefix));
         }
         let caller = FlushCaller::Waiting(KeptWaker::default());
         let pending_at = Some(now + CLIENT_TIMEOUT_MIN);
@@ -118,8 +118,10 @@ impl Dispatch {
 
     /// Ends all flushes, which leaves them pending.
     pub(super) fn fail_flushes(&mut self, now: Timestamp) {
-        self.flushes.values_mut().for_each(|open| open.deadline = now);
-        self.advance_flushes(now);
+        let open = self.flushes.iter().filter(|(_, open)| open.is_open());
+        for serial in open.map(|(&serial, _)| serial).collect::<Vec<_>>() {
+            self.end_flush(serial, FlushOutcome::Pending, now);
+        }
     }
 
     /// Sends the pending flushes again that are not under way.
@@ -133,7 +135,7 @@ impl Dispatch {
         });
         for flush in pending {
             let retry_at = now.after_ms(REPEAT_PAUSE_MS);
-            let deadline = retry_at.after_ms(self.policy.deadline_ms + REPEAT_EXTRA_MS);
+            let deadline = Deadline::new(retry_at, self.policy.deadline_ms + REPEAT_EXTRA_MS);
             let caller = FlushCaller::None;
             let open = OpenFlush {
                 flush,
@@ -149,11 +151,12 @@ impl Dispatch {
     }
 
     fn advance_flush(&mut self, serial: u64, now: Timestamp) {
-        let is_hopeless = self.is_hopeless();
+        let is_hopeless = self.policy.is_hopeless(&self.peers);
         let Some(open) = self.flushes.get_mut(&serial).filter(|open| open.is_open()) else {
             return;
         };
-        if now >= open.deadline || is_hopeless && open.asked.is_none() {
+        if open.deadline.check(now) == DeadlineCheck::Expired || is_hopeless && open.asked.is_none()
+        {
             return self.end_flush(serial, FlushOutcome::Pending, now);
         }
         if open.pending_at.is_some_and(|at| now >= at) {
@@ -256,7 +259,7 @@ impl OpenFlush {
         } else {
             FlushTiming::After(due.since(now).as_millis() as u64)
         };
-        let deadline_ms = clock.earliest(self.deadline);
+        let deadline_ms = clock.earliest(self.deadline.at());
         MuxFlush { number, deadline_ms, prefix: &self.flush.prefix, timing }
     }
 }

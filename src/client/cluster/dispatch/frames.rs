@@ -1,14 +1,14 @@
 //! Turns requests into frames for a link, and the frames of a node into answers and news.
 
-use super::{Dispatch, DispatchCounts, RequestProgress, batch_of, removal_of};
+use super::router::room_of;
+use super::{Dispatch, batch_of};
 use crate::cluster::clock::ClockHistory;
 use crate::cluster::peer::{
     ClockOffset, LinkJob, LinkKind, NodeContact, NodePeer, OpenContact, SentRequest,
 };
-use crate::cluster::pending::{CleanupKind, KeyCleanup};
-use crate::cluster::requests::{COPIED_VALUE_BYTES_MAX, ReplyRoom};
 use crate::cluster::side::NodeView;
 use bytes::{Buf, Bytes, BytesMut};
+use ringcached_delivery::{Attempt, COPIED_VALUE_BYTES_MAX, CleanupKind, ReplyRoom, Value};
 use ringcached_protocol::item::{Timestamp, WantedValue};
 use ringcached_protocol::mux::{
     InvalidFrame, MuxAttempt, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxWrite,
@@ -22,22 +22,6 @@ const ROOM_BYTES_MAX: usize = 128 << 10;
 
 /// A link is given this many bytes at a time.
 const OUTPUT_BYTES_HIGH: usize = 64 << 10;
-
-/// The body of a frame.
-#[derive(Debug)]
-pub(super) enum FrameBody<'a> {
-    Borrowed(&'a [u8]),
-    Owned(Bytes),
-}
-
-impl FrameBody<'_> {
-    pub(super) fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Borrowed(bytes) => bytes,
-            Self::Owned(bytes) => bytes,
-        }
-    }
-}
 
 /// What the input of a link has brought.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,16 +67,14 @@ impl Dispatch {
                 }
             };
             let Some(batch) = batch_of(&mut self.batches, at) else { continue };
-            let progress = &mut batch.progress[at.number];
-            let cleanup = progress.cleanup;
-            let mut request = batch.requests.request(at.number);
-            let write = if let Some(cleanup) = cleanup {
-                request = removal_of(request.key);
-                Some(attempt_at(cleanup, clock, self.ledger.clock()))
-            } else {
-                progress.next_attempt(request.reads(), clock, now, &mut self.counts)
+            let Some(attempt) = batch.begin_attempt(at.number, clock.earliest(now)) else {
+                continue;
             };
-            let room = batch.requests.room(at.number);
+            self.counts.reads_hedged += u64::from(attempt == Attempt::Read { is_repeated: true });
+            self.counts.writes_retried += u64::from(matches!(attempt, Attempt::Retry { .. }));
+            let requests = batch.requests();
+            let request = batch.request_to_send(at.number);
+            let room = room_of(&request, requests.room(at.number), now);
             let shared_bytes = match room {
                 ReplyRoom::Shared if request.wanted.value != WantedValue::No => {
                     (self.room_bytes / ROOM_PARTS).min(ROOM_BYTES_MAX)
@@ -101,22 +83,22 @@ impl Dispatch {
             };
             self.room_bytes -= shared_bytes;
             let reserved_bytes = if let ReplyRoom::Reserved(bytes) = room { bytes } else { 0 };
-            let cleanup = cleanup.map(|cleanup| cleanup.write);
+            let cleanup = batch.cleanup_before(at.number).map(|cleanup| cleanup.write);
             let item = MuxItem {
                 number: link.record_sent(SentRequest { job, room_bytes: shared_bytes, cleanup }),
                 joins_previous: previous.replace(at.serial) == Some(at.serial),
-                deadline_ms: clock.earliest(batch.deadline),
-                clock_s: batch.requests.parsed_at().unix_s(),
+                deadline_ms: clock.earliest(batch.deadline().at()),
+                clock_s: requests.parsed_at().unix_s(),
                 room_bytes: (shared_bytes + reserved_bytes).clamp(ROOM_BYTES_MIN, u32::MAX as usize)
                     as u32,
-                write,
+                write: write_of(attempt, clock, self.ledger.clock()),
                 key: request.key.key,
                 op: request.op.with_value(b""),
                 wanted: request.wanted,
             };
             let value = request.op.value();
             MuxRequest::Item(item).write_head(value.len(), out);
-            match batch.requests.long_value(at.number) {
+            match requests.large_value(at.number) {
                 Some(long) if cleanup.is_none() => return Some(long.clone()),
                 _ => out.extend_from_slice(value),
             }
@@ -148,14 +130,13 @@ impl Dispatch {
                 return Ok(LinkInput { missing_bytes: frame_len - input.len(), ..taken });
             };
             if body.len() <= COPIED_VALUE_BYTES_MAX {
-                taken.has_view |=
-                    self.receive(peer, kind, frame.head, FrameBody::Borrowed(body), now)?;
+                taken.has_view |= self.receive(peer, kind, frame.head, Value::Small(body), now)?;
                 input.advance(frame_len);
             } else {
                 let whole = input.split_to(frame_len).freeze();
                 let frame = MuxFrame::<MuxReply<'_>>::parse(&whole)?.ok_or(InvalidFrame)?;
-                let body = FrameBody::Owned(whole.slice(frame.head_len..));
-                taken.has_view |= self.receive(peer, kind, frame.head, body, now)?;
+                let body = &whole.slice(frame.head_len..);
+                taken.has_view |= self.receive(peer, kind, frame.head, Value::Large(body), now)?;
             }
         }
         Ok(taken)
@@ -168,7 +149,7 @@ impl Dispatch {
         peer: usize,
         kind: LinkKind,
         reply: MuxReply<'_>,
-        body: FrameBody<'_>,
+        body: Value<'_>,
         now: Timestamp,
     ) -> Result<bool, InvalidFrame> {
         let MuxReply::Item { number, result } = reply else {
@@ -237,39 +218,24 @@ impl Dispatch {
     }
 }
 
-impl RequestProgress {
-    /// Counts an attempt, and returns what a write has to say about it.
-    #[inline]
-    fn next_attempt(
-        &mut self,
-        reads: bool,
-        clock: ClockOffset,
-        now: Timestamp,
-        counts: &mut DispatchCounts,
-    ) -> Option<MuxWrite> {
-        let is_repeated = u64::from(self.sends > 0);
-        self.sends = self.sends.saturating_add(1);
-        if reads {
-            counts.reads_hedged += is_repeated;
-            return None;
-        }
-        counts.writes_retried += is_repeated;
-        let attempt = match self.first_sent_ms {
-            Some(first_sent_ms) => MuxAttempt::Retry { first_sent_ms },
-            None => MuxAttempt::First { sent_ms: *self.first_sent_ms.insert(clock.earliest(now)) },
-        };
-        Some(MuxWrite { id: self.write, attempt })
-    }
-}
-
-fn attempt_at(cleanup: KeyCleanup, clock: ClockOffset, history: ClockHistory) -> MuxWrite {
-    let attempt = match cleanup.kind {
-        CleanupKind::Removal => {
-            MuxAttempt::Removal { accepted_ms: clock.latest(history.accepted(cleanup.at_ms)) }
-        }
-        CleanupKind::Undo { first_sent_ms } => MuxAttempt::Undo { first_sent_ms },
+/// What a node has to know about an attempt, unless it only reads.
+#[inline]
+fn write_of(attempt: Attempt, clock: ClockOffset, history: ClockHistory) -> Option<MuxWrite> {
+    let (id, attempt) = match attempt {
+        Attempt::Read { .. } => return None,
+        Attempt::First { write, sent_ms } => (write, MuxAttempt::First { sent_ms }),
+        Attempt::Retry { write, first_sent_ms } => (write, MuxAttempt::Retry { first_sent_ms }),
+        Attempt::Cleanup(cleanup) => match cleanup.kind {
+            CleanupKind::Removal => {
+                let accepted_ms = clock.latest(history.accepted(cleanup.at_ms));
+                (cleanup.write, MuxAttempt::Removal { accepted_ms })
+            }
+            CleanupKind::Undo { first_sent_ms } => {
+                (cleanup.write, MuxAttempt::Undo { first_sent_ms })
+            }
+        },
     };
-    MuxWrite { id: cleanup.write, attempt }
+    Some(MuxWrite { id, attempt })
 }
 
 fn read_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeView, InvalidFrame> {

@@ -1,6 +1,5 @@
-//! Sees each request through to its answer: chooses its node, sends it again when that node is lost or silent,
-//! and ends it at its deadline. If a write fails, it cleans up: it removes the old value after a `set` or a
-//! `delete`, and the lock after an `add`.
+//! Holds the batches and flushes of a client, and connects the [`Delivery`] of each to the links. It adds what only a
+//! client needs, which is to stay on one side of a partition.
 //!
 //! Nothing here does I/O or reads a clock, so the simulation runs the very same code. Its methods are of four kinds:
 //!
@@ -14,28 +13,25 @@
 
 mod flushes;
 mod frames;
-mod orphans;
+mod router;
 
 pub use flushes::FlushOutcome;
 pub use frames::LinkInput;
 
 use super::ledger::{JournalUpdate, Ledger, List};
 use super::peer::{LinkJob, LinkKind, NodeContact, NodePeer, RequestRef, SentRequest};
-use super::peers::{NodePeers, RouteKind};
-use super::pending::{CleanupKind, KeyCleanup, PendingList};
-use super::requests::{KeptAnswer, ReplyRoom, RequestSet};
+use super::peers::NodePeers;
 use crate::ring::ClusterRing;
 use flushes::OpenFlush;
-use frames::FrameBody;
-use orphans::Orphans;
-use ringcached_protocol::item::{
-    CLIENT_TIMEOUT_MIN, Delete, Failure, HashedKey, Key, Op, Outcome, Request, StoreMode,
-    Timestamp, Wanted,
+use ringcached_delivery::{
+    AttemptOutcome, BatchPace, BatchPurpose, Cleaner, CleanupList, Delivery, PeerId, PendingList,
+    RequestAnswer, RequestSet, Value,
 };
+use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Failure, Outcome, Timestamp};
 use ringcached_protocol::mux::{InvalidFrame, MuxResult, NodeLimits};
 use ringcached_ring::ZoneId;
+use router::LinkRouter;
 use slab::Slab;
-use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
@@ -47,18 +43,6 @@ pub const TICK_MS: u64 = 10;
 /// The memory for the values of all reads that are under way. It also bounds how much may be queued ahead of
 /// a small reply.
 const ROOM_BYTES: usize = 8 << 20;
-
-/// A node that is short of memory makes a connection wait if a request has 4 KiB, so those go on the bulk link.
-const MAIN_LINK_VALUE_BYTES_MAX: usize = 3 << 10;
-
-/// The cleanups that are under way at a time.
-const CLEANUPS_PER_BATCH: usize = 512;
-
-/// A read ends when so many nodes have failed it. Each has asked all owners.
-const READ_FAILURES_MAX: u8 = 2;
-
-/// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
-const OVERDUE_PARTS: u64 = 8;
 
 /// How often the side is chosen again although nothing has arrived, because some of its conditions expire.
 const SIDE_REVIEW_MS: u64 = 50;
@@ -77,9 +61,7 @@ pub struct Dispatch {
     policy: DispatchPolicy,
     room_bytes: usize,
     ledger: Ledger,
-    orphans: Orphans,
-    /// The last key whose cleanup was tried, and whether that batch is under way.
-    cleaned_until: Box<[u8]>,
+    cleaner: Cleaner,
     is_cleaning: bool,
     /// Whether a write has changed which nodes may be used, and when that was last worked out.
     has_side_news: bool,
@@ -88,13 +70,10 @@ pub struct Dispatch {
     is_stranded: bool,
     limits: Option<NodeLimits>,
     is_strict: bool,
-    /// When the last tick was, whether it was late, and the serial of the last batch by then.
+    /// When the last tick was, and the serial of the last batch by then.
     ticked_at: Timestamp,
-    was_tick_late: bool,
     ticked_serial: u64,
     counts: DispatchCounts,
-    /// The lists of batches that are over.
-    spare_progress: Vec<Vec<RequestProgress>>,
 }
 
 /// How a client treats its requests.
@@ -106,6 +85,13 @@ pub struct DispatchPolicy {
     pub fails_fast: bool,
     /// The zone whose copies reads prefer.
     pub zone: Option<ZoneId>,
+}
+
+impl DispatchPolicy {
+    /// Whether a request had better fail than wait for a node.
+    fn is_hopeless(self, peers: &NodePeers) -> bool {
+        self.fails_fast && !peers.may_answer_within(self.deadline_ms)
+    }
 }
 
 /// What has happened to the requests of a client.
@@ -123,27 +109,11 @@ pub struct DispatchCounts {
     pub side_changes: u64,
 }
 
-/// How long a batch may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchPace {
-    /// Until the deadline.
-    Usual,
-    /// Its client has already waited for a batch before it that ran into the deadline.
-    Overdue,
-}
-
 #[derive(Debug)]
 struct OpenBatch {
     serial: u64,
-    requests: RequestSet,
-    progress: Vec<RequestProgress>,
-    unanswered: usize,
-    accepted: Timestamp,
-    deadline: Timestamp,
-    pace: BatchPace,
+    delivery: Delivery,
     caller: BatchCaller,
-    /// Whether the caller has timed out, so that it won't release a lock that it gets.
-    has_given_up: bool,
 }
 
 #[derive(Debug)]
@@ -157,35 +127,6 @@ enum BatchCaller {
 
 #[derive(Debug, Default)]
 struct KeptWaker(Option<Waker>);
-
-/// How far one request has got.
-#[derive(Debug, Default)]
-struct RequestProgress {
-    write: u64,
-    /// The peers that have it, or are about to be sent it.
-    asked: SmallVec<[usize; 2]>,
-    /// The peer that has last lost or failed it.
-    avoided: Option<usize>,
-    sends: u8,
-    failures: u8,
-    /// The time that the first attempt at a write has named.
-    first_sent_ms: Option<u64>,
-    /// The cleanup that has to succeed first, so that the write neither builds on an outdated value nor is undone.
-    cleanup: Option<KeyCleanup>,
-    /// The last pending flush for which the key has been removed.
-    flushed_for: Option<u64>,
-    /// Until when it has had to wait for an earlier write of its key.
-    waited_until: Option<Timestamp>,
-}
-
-/// What stands between a request and its node.
-enum Obstacle {
-    /// The key's value may be outdated.
-    Hidden,
-    /// Another write of the key has to end.
-    Wait,
-    Cleanup(KeyCleanup),
-}
 
 impl Dispatch {
     /// `first_write` has to be random, so that no two clients use the same IDs.
@@ -201,8 +142,7 @@ impl Dispatch {
             policy,
             room_bytes: ROOM_BYTES,
             ledger: Ledger::default(),
-            orphans: Orphans::default(),
-            cleaned_until: Box::default(),
+            cleaner: Cleaner::default(),
             is_cleaning: false,
             has_side_news: false,
             side_chosen_at: now,
@@ -210,10 +150,8 @@ impl Dispatch {
             limits: None,
             is_strict: false,
             ticked_at: now,
-            was_tick_late: false,
             ticked_serial: 0,
             counts: DispatchCounts::default(),
-            spare_progress: Vec::new(),
         }
     }
 
@@ -298,10 +236,8 @@ impl Dispatch {
 
     /// Begins a batch, and returns its slot.
     pub fn submit(&mut self, requests: RequestSet, pace: BatchPace, now: Timestamp) -> usize {
-        let len = requests.len();
-        let slot = self.open(requests, pace, BatchCaller::Waiting(KeptWaker::default()), now);
-        (0..len).for_each(|number| self.advance(slot, number, now));
-        slot
+        let caller = BatchCaller::Waiting(KeptWaker::default());
+        self.open(requests, (BatchPurpose::Client, pace), caller, now)
     }
 
     fn next_write(&mut self) -> u64 {
@@ -309,40 +245,27 @@ impl Dispatch {
         self.last_write
     }
 
+    #[inline]
     fn open(
         &mut self,
         requests: RequestSet,
-        pace: BatchPace,
+        terms: (BatchPurpose, BatchPace),
         caller: BatchCaller,
         now: Timestamp,
     ) -> usize {
-        let mut progress = self.spare_progress.pop().unwrap_or_default();
-        progress.extend(
-            (0..requests.len()).map(|_| RequestProgress {
-                write: self.next_write(),
-                ..RequestProgress::default()
-            }),
-        );
+        let deadline_ms = self.policy.deadline_ms;
+        let delivery = Delivery::new(requests, terms, deadline_ms, now, || self.next_write());
         self.serial += 1;
-        let parts = if pace == BatchPace::Overdue { OVERDUE_PARTS } else { 1 };
-        self.batches.insert(OpenBatch {
-            serial: self.serial,
-            unanswered: requests.len(),
-            requests,
-            progress,
-            accepted: now,
-            deadline: now.after_ms(self.policy.deadline_ms.div_ceil(parts)),
-            pace,
-            caller,
-            has_given_up: false,
-        })
+        let slot = self.batches.insert(OpenBatch { serial: self.serial, delivery, caller });
+        self.drive(slot, now, |batch, router, ledger| batch.advance_all(now, router, ledger));
+        slot
     }
 
     /// Takes the requests of a batch back once all are answered.
     pub fn poll_batch(&mut self, slot: usize, waker: &Waker) -> Poll<RequestSet> {
         let batch = &mut self.batches[slot];
-        if batch.unanswered == 0 {
-            return Poll::Ready(self.close(slot));
+        if batch.delivery.is_over() {
+            return Poll::Ready(self.batches.remove(slot).delivery.into_requests());
         }
         if let BatchCaller::Waiting(kept) = &mut batch.caller {
             kept.set(waker);
@@ -350,176 +273,49 @@ impl Dispatch {
         Poll::Pending
     }
 
-    /// Records that the caller of a batch has closed its connection. It may go on through another as if its
-    /// writes were done, so their keys miss until they are, and later writes wait. If it has timed out, it won't
-    /// release a lock that it gets, so that is undone, and the answer becomes a failure.
+    /// Records that the caller of a batch has [hung up](Delivery::hang_up).
     pub fn hang_up(&mut self, slot: usize, now: Timestamp) {
-        let has_timed_out = now >= self.batches[slot].accepted + CLIENT_TIMEOUT_MIN;
-        self.orphan(slot, has_timed_out, now);
+        self.batches[slot].delivery.hang_up(now, &mut self.ledger);
     }
 
     /// Lets a batch go on without its caller.
     pub fn abandon(&mut self, slot: usize, now: Timestamp) {
-        self.orphan(slot, true, now);
         self.batches[slot].caller = BatchCaller::Gone;
-        if self.batches[slot].unanswered == 0 {
-            self.close(slot);
-        }
-    }
-
-    fn orphan(&mut self, slot: usize, has_given_up: bool, now: Timestamp) {
-        let batch = &mut self.batches[slot];
-        batch.has_given_up |= has_given_up;
-        for number in 0..batch.requests.len() {
-            let request = batch.requests.request(number);
-            if batch.requests.is_answered(number) {
-                if has_given_up && batch.has_taken_lock(number) {
-                    batch.undo(number, now, &mut self.ledger);
-                    batch.requests.set_answer(number, KeptAnswer::Failed(Failure::Unacknowledged));
-                }
-            } else if request.op.outdates_item() || may_take_lock(&request) {
-                let write = batch.progress[number].write;
-                self.orphans.add(request.key.bytes(), write, batch.accepted);
-                // Its caller has seen it fail, so the old value must go even if this process dies.
-                if has_given_up && request.op.discards_value() {
-                    let removal = KeyCleanup::removal(write, batch.accepted);
-                    self.ledger.add(List::Pending, request.key.bytes(), removal);
-                }
-            }
-        }
-    }
-
-    fn close(&mut self, slot: usize) -> RequestSet {
-        let OpenBatch { requests, mut progress, .. } = self.batches.remove(slot);
-        if progress.capacity() <= 16 && self.spare_progress.len() < 256 {
-            progress.clear();
-            self.spare_progress.push(progress);
-        }
-        requests
+        self.drive(slot, now, |batch, _, ledger| batch.abandon(now, ledger));
     }
 
     /// Has a key removed whose `set` or `delete` is never going to be sent.
     pub fn remove_later(&mut self, key: &[u8], now: Timestamp) {
-        let removal = KeyCleanup::removal(self.next_write(), now);
-        self.orphans.overtake(key, removal.write, now);
-        self.ledger.add(List::Pending, key, removal);
+        let write = self.next_write();
+        self.ledger.remove_later(key, write, now);
     }
 
-    /// Whether a request had better fail than wait for a node.
-    fn is_hopeless(&self) -> bool {
-        self.policy.fails_fast && !self.peers.may_answer_within(self.policy.deadline_ms)
-    }
-
-    /// Takes the next step for a request that has no answer, if there is one to take now.
-    fn advance(&mut self, slot: usize, number: usize, now: Timestamp) {
-        let Some(batch) = self.batches.get(slot) else { return };
-        if batch.requests.is_answered(number) || now >= batch.deadline {
-            return;
-        }
-        let progress = &batch.progress[number];
-        let request = batch.requests.request(number);
-        // A write that may have no effect leaves no receipt then, so its second attempt could take effect later.
-        let may_overlap = request.reads() || request.op.outdates_item();
-        let is_in_flight = |&peer: &usize| !may_overlap || self.peers.get(peer).is_responsive();
-        if progress.asked.iter().any(is_in_flight) {
-            return;
-        }
-        // This is checked before every attempt, because the client may have changed sides since the last one.
-        let may_be_blocked = !self.ledger.pending().is_empty() || !self.orphans.is_empty();
-        if may_be_blocked && !self.clear_obstacle(slot, number, now) {
-            return;
-        }
-        self.send(slot, number, now);
-    }
-
-    /// Returns whether a request can be sent, perhaps with a cleanup in its place.
-    #[cold]
-    fn clear_obstacle(&mut self, slot: usize, number: usize, now: Timestamp) -> bool {
-        let batch = &self.batches[slot];
-        let Some(obstacle) = self.obstacle(batch, number, now) else { return true };
-        let was_sent = batch.progress[number].sends > 0;
-        match obstacle {
-            Obstacle::Hidden => {
-                self.counts.reads_hidden += 1;
-                self.finish(slot, number, KeptAnswer::MISS, now);
-            }
-            _ if batch.pace == BatchPace::Overdue || self.is_hopeless() => {
-                self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
-            }
-            Obstacle::Wait => self.batches[slot].progress[number].waited_until = Some(now),
-            Obstacle::Cleanup(cleanup) => {
-                self.batches[slot].progress[number].cleanup = Some(cleanup);
-                return true;
-            }
-        }
-        false
-    }
-
-    fn obstacle(&self, batch: &OpenBatch, number: usize, now: Timestamp) -> Option<Obstacle> {
-        let progress = &batch.progress[number];
-        let request = batch.requests.request(number);
-        let key = request.key.bytes();
-        let cleanups = self.ledger.pending().of_key(key);
-        let flush = self.ledger.pending().flush_of(key, now);
-        let orphaned_at = self.orphans.last_before(key, progress.write, batch.accepted);
-        if request.reads() {
-            // A caller that has hung up at once has a right to its write, which is about to be done.
-            let is_slow = |at: Timestamp| now >= at + CLIENT_TIMEOUT_MIN;
-            let is_hidden =
-                !cleanups.is_empty() || flush.is_some() || orphaned_at.is_some_and(is_slow);
-            return if is_hidden {
-                Some(Obstacle::Hidden)
-            } else {
-                orphaned_at.map(|_| Obstacle::Wait)
-            };
-        }
-        if progress.cleanup.is_some() || !progress.asked.is_empty() {
-            return None;
-        }
-        if orphaned_at.is_some() {
-            return Some(Obstacle::Wait);
-        }
-        // The flush itself may not finish for as long as some fault lasts, so only this key is removed.
-        let flush = flush.filter(|flush| progress.flushed_for != Some(flush.write));
-        let is_needed =
-            |cleanup: &KeyCleanup| !cleanup.is_removal() || !request.op.discards_value();
-        let first = cleanups.iter().copied().chain(flush).find(is_needed)?;
-        Some(if first.is_due(now) { Obstacle::Cleanup(first) } else { Obstacle::Wait })
-    }
-
-    /// Queues the next attempt at a request on a link, if any is fit for it.
+    /// Lets the batch in a slot take a step, if there is one, and sees to its end.
     #[inline]
-    fn send(&mut self, slot: usize, number: usize, now: Timestamp) {
-        let batch = &mut self.batches[slot];
-        let progress = &mut batch.progress[number];
-        let request = batch.requests.request(number);
-        let kind = if !request.reads() {
-            RouteKind::Write
-        } else if request.wanted.footprint {
-            RouteKind::PrimaryRead
-        } else {
-            RouteKind::Read
-        };
-        let mut peer = self.peers.route(request.key.bytes(), kind, progress.avoided.as_slice());
-        if peer.is_none() && progress.asked.is_empty() {
-            if self.policy.fails_fast && !self.peers.may_answer_within(self.policy.deadline_ms) {
-                let was_sent = progress.sends > 0;
-                return self.finish(slot, number, KeptAnswer::Unanswered { was_sent }, now);
-            }
-            // The peer that has just failed it gets another chance at the next tick.
-            peer = if progress.avoided.take().is_some() { None } else { self.peers.least_silent() };
+    fn drive(
+        &mut self,
+        slot: usize,
+        now: Timestamp,
+        step: impl FnOnce(&mut Delivery, &mut LinkRouter<'_>, &mut Ledger),
+    ) {
+        let Self { batches, peers, counts, ledger, policy, .. } = self;
+        let Some(OpenBatch { serial, delivery, caller }) = batches.get_mut(slot) else { return };
+        let router = &mut LinkRouter { peers, counts, policy: *policy, slot, serial: *serial, now };
+        step(delivery, router, ledger);
+        match caller {
+            _ if !delivery.is_over() => {}
+            BatchCaller::Waiting(waker) => waker.wake(),
+            BatchCaller::Gone => drop(batches.remove(slot)),
+            BatchCaller::Cleaner => self.end_cleaning(slot, now),
         }
-        let Some(peer) = peer else { return };
-        let is_bulky = request.op.value().len() > MAIN_LINK_VALUE_BYTES_MAX
-            || matches!(batch.requests.room(number), ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
-        let kind =
-            if is_bulky && progress.cleanup.is_none() { LinkKind::Bulk } else { LinkKind::Main };
-        if progress.sends == 0 && progress.waited_until.is_some() {
-            progress.waited_until = Some(now);
-        }
-        progress.asked.push(peer);
-        let job = LinkJob::Item(RequestRef { slot, serial: batch.serial, number });
-        self.peers.get_mut(peer).link(kind).enqueue(job);
+    }
+
+    fn drive_all(
+        &mut self,
+        now: Timestamp,
+        step: impl Fn(&mut Delivery, &mut LinkRouter<'_>, &mut Ledger),
+    ) {
+        (0..self.batches.capacity()).for_each(|slot| self.drive(slot, now, &step));
     }
 
     /// Handles the reply to an attempt at a request, or at the `cleanup` of this write in its place.
@@ -530,120 +326,85 @@ impl Dispatch {
         at: RequestRef,
         cleanup: Option<u64>,
         result: MuxResult<'_>,
-        body: FrameBody<'_>,
+        body: Value<'_>,
         now: Timestamp,
     ) -> Result<(), InvalidFrame> {
-        let RequestRef { slot, number, serial } = at;
         let Some(batch) = batch_of(&mut self.batches, at) else { return Ok(()) };
-        let progress = &mut batch.progress[number];
-        if cleanup != progress.cleanup.map(|cleanup| cleanup.write) {
+        if cleanup != batch.cleanup_before(at.number).map(|cleanup| cleanup.write) {
             return Ok(());
         }
-        progress.asked.retain(|&mut asked| asked != peer);
-        let request = batch.requests.request(number);
-        let reads = request.reads();
+        let request = batch.request_to_send(at.number);
         let answer = match result {
             // The node's view has changed since it was chosen, and may lack the client's earlier writes.
-            MuxResult::Done(_) if serial > self.peers.get_mut(peer).link(kind).last_batch => {
-                if reads || request.op.outdates_item() || cleanup.is_some() {
-                    self.lose(peer, at, now);
+            MuxResult::Done(_) if at.serial > self.peers.get_mut(peer).link(kind).last_batch => {
+                if request.reads() || request.op.outdates_item() {
+                    self.end_attempt(peer, at, AttemptOutcome::Lost, now);
                     return Ok(());
                 }
-                KeptAnswer::Failed(Failure::Unacknowledged)
+                RequestAnswer::Failed(Failure::Unacknowledged)
             }
             MuxResult::Done(response) => {
-                let has_value = cleanup.is_none() && response.has_value(request.wanted);
-                let value_len = response.item.map_or(0, |item| item.value_len);
-                if body.bytes().len() != if has_value { value_len } else { 0 } {
-                    self.lose(peer, at, now);
+                let value = response.has_value(request.wanted).then_some(body);
+                let value_len = value.and(response.item).map_or(0, |item| item.value_len);
+                if body.bytes().len() != value_len {
+                    self.end_attempt(peer, at, AttemptOutcome::Lost, now);
                     return Err(InvalidFrame);
                 }
-                let value = match body {
-                    FrameBody::Borrowed(value) => batch.requests.keep(value),
-                    FrameBody::Owned(value) => batch.requests.share(value),
-                };
-                let answer = KeptAnswer::Done { response, value };
-                if !reads {
-                    self.acknowledge((peer, kind), at, response.outcome, answer, now);
-                    return Ok(());
+                if !request.reads() {
+                    self.record_acknowledged((peer, kind), at, response.outcome, now);
                 }
-                answer
+                RequestAnswer::Done(response, value)
             }
-            MuxResult::Postponed { value_len } => KeptAnswer::Postponed(value_len as usize),
-            MuxResult::RateLimited => KeptAnswer::RateLimited,
-            MuxResult::Denied(line) => KeptAnswer::Denied(line.into()),
+            MuxResult::Postponed { value_len } => RequestAnswer::Postponed(value_len as usize),
+            MuxResult::Failed(failure) => RequestAnswer::Failed(failure),
+            MuxResult::RateLimited => RequestAnswer::RateLimited,
+            MuxResult::Denied(line) => RequestAnswer::Denied(line),
+            // The node's clock may have jumped, or the key has a new primary.
             MuxResult::Late => {
-                // The node's clock may have jumped, or the key has a new primary. The next tick tries again, if there is time.
-                if progress.sends == 1 && progress.asked.is_empty() && cleanup.is_none() {
-                    progress.sends = 0;
-                    progress.first_sent_ms = None;
-                }
                 self.peers.get_mut(peer).link(LinkKind::Main).ping();
+                self.end_attempt(peer, at, AttemptOutcome::Deferred, now);
                 return Ok(());
             }
-            MuxResult::Failed(_) if !progress.asked.is_empty() => {
-                progress.avoided = Some(peer);
-                return Ok(());
-            }
-            MuxResult::Failed(_) if reads && progress.failures + 1 < READ_FAILURES_MAX => {
-                progress.failures += 1;
-                self.lose(peer, at, now);
-                return Ok(());
-            }
-            MuxResult::Failed(failure) => KeptAnswer::Failed(failure),
         };
-        // An earlier attempt may have been executed, whatever has stopped this one.
-        let earlier_sends = batch.progress[number].sends.saturating_sub(cleanup.is_none().into());
-        let answer = match answer {
-            KeptAnswer::Failed(_) | KeptAnswer::RateLimited if !reads && earlier_sends > 0 => {
-                KeptAnswer::Failed(Failure::Unacknowledged)
-            }
-            answer => answer,
-        };
-        self.finish(slot, number, answer, now);
+        self.end_attempt(peer, at, AttemptOutcome::Answer(answer), now);
         Ok(())
     }
 
-    /// Records that a write or its cleanup is done.
     #[inline]
-    fn acknowledge(
+    fn end_attempt(
+        &mut self,
+        peer: usize,
+        at: RequestRef,
+        outcome: AttemptOutcome<'_>,
+        now: Timestamp,
+    ) {
+        let RequestRef { slot, number, .. } = at;
+        self.drive(slot, now, |batch, _, ledger| {
+            batch.end_attempt(number, peer as PeerId, outcome, now, ledger);
+        });
+        self.apply_side_news(now);
+        if batch_of(&mut self.batches, at).is_some() {
+            self.drive(slot, now, |batch, router, ledger| {
+                batch.advance(number, now, router, ledger);
+            });
+        }
+    }
+
+    /// Remembers what a move to another side has to undo, now that a write or its cleanup is done.
+    #[inline]
+    fn record_acknowledged(
         &mut self,
         (peer, kind): (usize, LinkKind),
         RequestRef { slot, number, .. }: RequestRef,
         outcome: Outcome,
-        answer: KeptAnswer,
         now: Timestamp,
     ) {
         let has_majority = self.record_write(peer, kind, now);
-        let batch = &mut self.batches[slot];
-        let progress = &mut batch.progress[number];
-        let request = batch.requests.request(number);
-        let key = request.key.bytes();
-        let cleanup = progress.cleanup.take();
-        let has_found_item =
-            outcome == Outcome::Exists || outcome == Outcome::NotStored && may_take_lock(&request);
-        if !has_majority && (cleanup.is_some() || !has_found_item) {
-            // A removal spares what its own write has left. That must not be something made from the old value.
-            let write = if request.op.discards_value() { progress.write } else { !progress.write };
-            let own = KeyCleanup::removal(write, progress.waited_until.unwrap_or(batch.accepted));
-            self.ledger.add(List::OneSided, key, cleanup.unwrap_or(own));
-        }
-        if let Some(cleanup) = cleanup {
-            if self.ledger.pending().flush_of(key, now) == Some(cleanup) {
-                progress.flushed_for = Some(cleanup.write);
-            }
-            self.ledger.finish(key, cleanup.write);
-            self.counts.keys_removed += 1;
-            progress.asked.clear();
-        } else if request.op.discards_value() {
-            self.ledger.supersede(key, progress.write, batch.accepted);
-        }
-        if cleanup.is_none() || matches!(batch.caller, BatchCaller::Cleaner) {
-            self.finish(slot, number, answer, now);
-            self.apply_side_news(now);
-        } else {
-            self.apply_side_news(now);
-            self.advance(slot, number, now);
+        let batch = &self.batches[slot].delivery;
+        self.counts.keys_removed += u64::from(batch.cleanup_before(number).is_some());
+        if !has_majority && let Some(cleanup) = batch.cleanup_elsewhere(number, outcome) {
+            let key = batch.requests().request(number).key;
+            self.ledger.add_to(List::OneSided, key.bytes(), cleanup);
         }
     }
 
@@ -663,45 +424,6 @@ impl Dispatch {
         if self.has_side_news {
             self.choose_side(now);
         }
-    }
-
-    #[inline]
-    fn finish(&mut self, slot: usize, number: usize, answer: KeptAnswer, now: Timestamp) {
-        let batch = &mut self.batches[slot];
-        let is_done = matches!(answer, KeptAnswer::Done { .. });
-        batch.requests.set_answer(number, answer);
-        if !is_done || batch.has_given_up {
-            batch.clean_up_after(number, now, &mut self.ledger);
-        }
-        if !self.orphans.is_empty() {
-            batch.update_orphans(number, now, &mut self.orphans, &mut self.ledger);
-        }
-        batch.unanswered -= 1;
-        if batch.unanswered > 0 {
-            return;
-        }
-        match &mut batch.caller {
-            BatchCaller::Waiting(waker) => waker.wake(),
-            BatchCaller::Gone => drop(self.close(slot)),
-            BatchCaller::Cleaner => {
-                let has_taken_time = now > batch.accepted;
-                self.close(slot);
-                self.is_cleaning = false;
-                // A new round waits for the next tick, or cleanups that fail at once would spin.
-                if has_taken_time && !self.cleaned_until.is_empty() && !self.has_side_news {
-                    self.clean_next(now);
-                }
-            }
-        }
-    }
-
-    /// Takes the next step for a request that a peer is not going to answer.
-    fn lose(&mut self, peer: usize, at: RequestRef, now: Timestamp) {
-        let Some(batch) = batch_of(&mut self.batches, at) else { return };
-        let progress = &mut batch.progress[at.number];
-        progress.asked.retain(|&mut asked| asked != peer);
-        progress.avoided = Some(peer);
-        self.advance(at.slot, at.number, now);
     }
 
     /// Records that a link has ended, or could not be opened. The bulk link ends with the main one.
@@ -725,9 +447,11 @@ impl Dispatch {
 
     fn lose_job(&mut self, peer: usize, job: LinkJob, now: Timestamp) {
         match job {
-            LinkJob::Item(at) => self.lose(peer, at, now),
+            LinkJob::Item(at) if batch_of(&mut self.batches, at).is_some() => {
+                self.end_attempt(peer, at, AttemptOutcome::Lost, now);
+            }
             LinkJob::Flush(serial) => self.lose_flush(serial, now),
-            LinkJob::Recalled => {}
+            LinkJob::Item(_) | LinkJob::Recalled => {}
         }
     }
 
@@ -758,6 +482,7 @@ impl Dispatch {
     /// Lets time pass. Returns whether the next tick is needed soon.
     pub fn tick(&mut self, now: Timestamp) -> bool {
         let elapsed_ms = now.since(std::mem::replace(&mut self.ticked_at, now)).as_millis() as u64;
+        self.peers.adapt_to_pauses(self.policy.deadline_ms / 2, now);
         let mut has_changed = false;
         let mut has_unusable = false;
         let mut awaits_pong = false;
@@ -781,13 +506,9 @@ impl Dispatch {
             self.choose_side(now);
         }
         self.follow_clock(now);
-        // After a stall of this process, the answers that have arrived in time are still to be read.
-        self.was_tick_late = elapsed_ms > 3 * TICK_MS && !self.was_tick_late;
-        if !self.was_tick_late {
-            self.expire(now);
-            self.advance_flushes(now);
-        }
-        self.advance_all(now);
+        self.drive_all(now, |batch, router, ledger| _ = batch.tick(now, router, ledger));
+        self.wake_slow_callers(now);
+        self.advance_flushes(now);
         self.clean_next(now);
         self.repeat_flushes(now);
         let has_had_batches =
@@ -795,36 +516,12 @@ impl Dispatch {
         awaits_pong || has_had_batches || self.has_work()
     }
 
-    /// The slot, the serial and the number of each request that has no answer.
-    fn unanswered(&self) -> Vec<RequestRef> {
-        let mut all = Vec::new();
-        for (slot, batch) in self.batches.iter().filter(|(_, batch)| batch.unanswered > 0) {
-            let open =
-                (0..batch.progress.len()).filter(|&number| !batch.requests.is_answered(number));
-            all.extend(open.map(|number| RequestRef { slot, serial: batch.serial, number }));
-        }
-        all
-    }
-
-    fn advance_all(&mut self, now: Timestamp) {
-        for at in self.unanswered() {
-            if batch_of(&mut self.batches, at).is_some() {
-                self.advance(at.slot, at.number, now);
-            }
-        }
-    }
-
-    /// Ends the requests that are past their deadline.
-    fn expire(&mut self, now: Timestamp) {
-        for at in self.unanswered() {
-            let Some(batch) = batch_of(&mut self.batches, at) else { continue };
-            if now >= batch.deadline {
-                let was_sent = batch.progress[at.number].sends > 0;
-                self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
-            } else if let BatchCaller::Waiting(waker) = &mut batch.caller
-                && now >= batch.accepted + CLIENT_TIMEOUT_MIN
+    /// Behind pipelined input, a connection only notices a hang-up when it is woken.
+    fn wake_slow_callers(&mut self, now: Timestamp) {
+        for (_, OpenBatch { delivery, caller, .. }) in &mut self.batches {
+            if let BatchCaller::Waiting(waker) = caller
+                && now >= delivery.accepted() + CLIENT_TIMEOUT_MIN
             {
-                // Behind pipelined input, a connection only notices a hang-up when it is woken.
                 waker.wake();
             }
         }
@@ -836,31 +533,28 @@ impl Dispatch {
         if self.is_cleaning || pending.is_empty() || self.peers.usable().next().is_none() {
             return;
         }
-        let mut requests = RequestSet::default();
-        let mut cleanups = Vec::new();
         let replaced = keys_being_replaced(&self.batches);
-        let due = pending.keys_after(&self.cleaned_until).filter_map(|(key, all)| {
-            let is_next = |one: &&KeyCleanup| {
-                one.is_due(now) && !(one.is_removal() && replaced.contains(key))
-            };
-            Some((Key::new(key).ok()?, *all.iter().find(is_next)?))
-        });
-        for (key, cleanup) in due.take(CLEANUPS_PER_BATCH) {
-            requests.push(&removal_of(HashedKey::new(0, key)), None, ReplyRoom::Shared);
-            cleanups.push(cleanup);
+        if let Some(requests) =
+            self.cleaner.next_batch(pending, 0, now, |key| replaced.contains(key))
+        {
+            self.is_cleaning = true;
+            self.open(
+                requests,
+                (BatchPurpose::Cleanup, BatchPace::Usual),
+                BatchCaller::Cleaner,
+                now,
+            );
         }
-        let last =
-            (cleanups.len() == CLEANUPS_PER_BATCH).then(|| requests.request(cleanups.len() - 1));
-        self.cleaned_until = last.map(|request| request.key.bytes().into()).unwrap_or_default();
-        if cleanups.is_empty() {
-            return;
+    }
+
+    #[cold]
+    fn end_cleaning(&mut self, slot: usize, now: Timestamp) {
+        let has_taken_time = now > self.batches.remove(slot).delivery.accepted();
+        self.is_cleaning = false;
+        // A new round waits for the next tick, or cleanups that fail at once would spin.
+        if has_taken_time && self.cleaner.is_within_round() && !self.has_side_news {
+            self.clean_next(now);
         }
-        self.is_cleaning = true;
-        let slot = self.open(requests, BatchPace::Usual, BatchCaller::Cleaner, now);
-        for (progress, &cleanup) in self.batches[slot].progress.iter_mut().zip(&cleanups) {
-            progress.cleanup = Some(cleanup);
-        }
-        (0..cleanups.len()).for_each(|number| self.advance(slot, number, now));
     }
 
     fn choose_side(&mut self, now: Timestamp) {
@@ -887,7 +581,7 @@ impl Dispatch {
         self.peers.use_side(side, self.ledger.sides(), now);
         self.follow_clock(now);
         self.recall_from_left_behind(now);
-        self.advance_all(now);
+        self.drive_all(now, |batch, router, ledger| batch.advance_all(now, router, ledger));
     }
 
     fn follow_clock(&mut self, now: Timestamp) {
@@ -902,12 +596,8 @@ impl Dispatch {
 
     /// Ends all requests, and returns a batch of records with which another process can go on.
     pub fn hand_over(&mut self, now: Timestamp) -> Vec<u8> {
-        self.cleaned_until = Box::default();
-        for at in self.unanswered() {
-            let Some(batch) = batch_of(&mut self.batches, at) else { continue };
-            let was_sent = batch.progress[at.number].sends > 0;
-            self.finish(at.slot, at.number, KeptAnswer::Unanswered { was_sent }, now);
-        }
+        self.cleaner = Cleaner::default();
+        self.drive_all(now, |batch, _, ledger| batch.give_up(now, ledger));
         self.fail_flushes(now);
         self.ledger.snapshot(now, 0)
     }
@@ -943,92 +633,6 @@ impl Dispatch {
     }
 }
 
-impl OpenBatch {
-    /// Whether the answer to a request has made its caller the holder of a lock, or of the right to recache.
-    fn has_taken_lock(&self, number: usize) -> bool {
-        may_take_lock(&self.requests.request(number))
-            && matches!(
-                self.requests.outcome(number),
-                Some(Outcome::Stored | Outcome::Found { won: true, .. })
-            )
-    }
-
-    /// Has the lock removed that a request may have taken, once no attempt can be executed any more.
-    fn undo(&self, number: usize, now: Timestamp, ledger: &mut Ledger) {
-        let RequestProgress { write, first_sent_ms, sends, .. } = self.progress[number];
-        let Some(first_sent_ms) = first_sent_ms else { return };
-        let is_over = sends == 1 && self.requests.outcome(number).is_some();
-        let at_ms = if is_over { now } else { self.deadline }.unix_ms();
-        let undo = KeyCleanup { write, at_ms, kind: CleanupKind::Undo { first_sent_ms } };
-        ledger.add(List::Pending, self.requests.request(number).key.bytes(), undo);
-    }
-
-    /// Records the end of a request, which may be an orphan, or may have failed while it waited for one.
-    #[cold]
-    fn update_orphans(
-        &self,
-        number: usize,
-        now: Timestamp,
-        orphans: &mut Orphans,
-        ledger: &mut Ledger,
-    ) {
-        let request = self.requests.request(number);
-        let key = request.key.bytes();
-        let write = self.progress[number].write;
-        let orphan = orphans.end(key, write);
-        if !request.op.outdates_item() || matches!(self.caller, BatchCaller::Cleaner) {
-            return;
-        }
-        let has_failed = self.requests.outcome(number).is_none();
-        if let (Some(orphan), Op::Store(_)) = (orphan, request.op) {
-            // If it has been given up early, as in an upgrade, a node may execute it until its deadline, on top
-            // of later writes. With the ID of the write, the removal would spare its value.
-            if has_failed && self.progress[number].sends > 0 && now < self.deadline {
-                ledger.add(List::Pending, key, KeyCleanup::removal(!write, self.deadline));
-            } else if orphan.is_overtaken {
-                ledger.add(List::Pending, key, KeyCleanup::removal(!write, now));
-            }
-        }
-        if has_failed {
-            orphans.overtake(key, write, self.accepted);
-        }
-    }
-
-    /// Records what is left to do after a request that has failed, or whose caller has given up.
-    #[cold]
-    fn clean_up_after(&mut self, number: usize, now: Timestamp, ledger: &mut Ledger) {
-        let request = self.requests.request(number);
-        let progress = &self.progress[number];
-        let may_have_run = match self.requests.kept_answer(number) {
-            // The write would have been denied too, and then changes nothing.
-            Some(KeptAnswer::Denied(_)) => {
-                return progress
-                    .cleanup
-                    .into_iter()
-                    .for_each(|denied| ledger.finish(request.key.bytes(), denied.write));
-            }
-            _ if matches!(self.caller, BatchCaller::Cleaner) => return,
-            Some(KeptAnswer::Failed(failure)) => !failure.has_changed_nothing(),
-            Some(&KeptAnswer::Unanswered { was_sent }) => was_sent,
-            _ if self.has_taken_lock(number) => {
-                self.undo(number, now, ledger);
-                return self
-                    .requests
-                    .set_answer(number, KeptAnswer::Failed(Failure::Unacknowledged));
-            }
-            _ => return,
-        };
-        if request.op.outdates_item() {
-            // What an earlier write has stored in the meantime is an old value too.
-            let removal =
-                KeyCleanup::removal(progress.write, progress.waited_until.unwrap_or(self.accepted));
-            ledger.add(List::Pending, request.key.bytes(), removal);
-        } else if may_have_run && may_take_lock(&request) {
-            self.undo(number, now, ledger);
-        }
-    }
-}
-
 impl KeptWaker {
     #[inline]
     fn set(&mut self, waker: &Waker) {
@@ -1045,36 +649,22 @@ impl KeptWaker {
     }
 }
 
-/// Whether a request may leave something behind that keeps others waiting until its caller acts.
-fn may_take_lock(request: &Request<'_>) -> bool {
-    match request.op {
-        Op::Store(write) => write.mode == StoreMode::Add,
-        Op::Get(get) => get.recache.is_some() && !request.reads(),
-        _ => false,
-    }
-}
-
 /// The batch of a request that still has no answer.
 #[inline]
-fn batch_of(batches: &mut Slab<OpenBatch>, at: RequestRef) -> Option<&mut OpenBatch> {
-    let batch = batches.get_mut(at.slot)?;
-    (batch.serial == at.serial && !batch.requests.is_answered(at.number)).then_some(batch)
+fn batch_of(batches: &mut Slab<OpenBatch>, at: RequestRef) -> Option<&mut Delivery> {
+    let OpenBatch { serial, delivery, .. } = batches.get_mut(at.slot)?;
+    (*serial == at.serial && !delivery.requests().is_answered(at.number)).then_some(delivery)
 }
 
-/// The keys with a write under way that makes their removal needless. A removal that followed it so closely
-/// would take the new value too.
+/// The keys with a write under way that makes their removal needless.
 fn keys_being_replaced(batches: &Slab<OpenBatch>) -> BTreeSet<&[u8]> {
     let mut keys = BTreeSet::new();
-    for (_, OpenBatch { requests, .. }) in batches {
+    for requests in batches.iter().map(|(_, batch)| batch.delivery.requests()) {
         let open = (0..requests.len()).filter(|&number| !requests.is_answered(number));
         let open = open.map(|number| requests.request(number));
         keys.extend(open.filter(|one| one.op.discards_value()).map(|one| one.key.bytes()));
     }
     keys
-}
-
-fn removal_of(key: HashedKey<'_>) -> Request<'_> {
-    Request { key, op: Op::Delete(Delete::default()), wanted: Wanted::NOTHING }
 }
 
 #[cfg(test)]

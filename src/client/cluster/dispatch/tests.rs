@@ -1,10 +1,10 @@
 //! The dispatch among nodes whose every reply a test dictates.
 
 use super::*;
-use crate::cluster::RequestAnswer;
 use crate::ring::{ClusterRing, sample_answer};
 use bytes::BytesMut;
 use ringcached_cluster::ClusterView;
+use ringcached_delivery::ReplyRoom;
 use ringcached_protocol::item::Response;
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::{
@@ -325,6 +325,32 @@ fn reads_and_sets_are_hedged_when_a_node_falls_silent_but_counters_are_not() {
 }
 
 #[test]
+fn a_pause_is_no_reason_to_hedge_if_most_nodes_have_just_had_one() {
+    for (paused, pause_ms, hedges) in [(2, 100, 1), (3, 100, 0), (3, 300, 1)] {
+        let mut rig = Rig::new();
+        rig.frozen.extend(0..paused);
+        (0..paused).for_each(|node| rig.dispatch.peer_mut(node).link(LinkKind::Main).ping());
+        rig.carry();
+        rig.pass(pause_ms);
+        for node in std::mem::take(&mut rig.frozen) {
+            rig.say(
+                node,
+                LinkKind::Main,
+                MuxReply::Pong { clock_ms: rig.now.unix_ms() + SKEW_MS },
+                b"",
+            );
+        }
+
+        rig.frozen.push(rig.owners()[0]);
+        rig.submit(GET);
+        rig.pass(150);
+        assert_eq!(rig.arrived.len(), hedges, "{paused} nodes for {pause_ms} ms");
+        rig.pass(100);
+        assert_eq!(rig.arrived.len(), 1, "a frozen node is still avoided in time");
+    }
+}
+
+#[test]
 fn a_slow_write_on_a_node_that_answers_pings_is_not_sent_again() {
     let mut rig = Rig::new();
     rig.submit(SET);
@@ -357,7 +383,10 @@ fn no_removal_follows_a_set_that_succeeds() {
     rig.now = rig.now.after_ms(1);
     rig.submit(SET);
     rig.pass(100);
+    let removal = rig.arrival();
+    rig.answer(removal, Outcome::Deleted);
     let set = rig.arrival();
+    assert!(removal.is_removal() && !set.is_removal());
     rig.answer(set, Outcome::Stored);
     assert!(rig.dispatch.pending().is_empty());
 }

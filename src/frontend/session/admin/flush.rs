@@ -87,9 +87,6 @@ pub(super) fn text(
     noreply: bool,
     out: &mut Output,
 ) -> Sequel {
-    if batch.has_work_for_others() {
-        return Sequel::RepeatInNextBatch;
-    }
     let client = batch.client();
     client.counters().cmd_flush.add(1);
     if !client.front().settings.flush_enabled {
@@ -111,9 +108,6 @@ pub(super) fn binary(
     request: &BinaryRequest<'_>,
     out: &mut Output,
 ) -> Sequel {
-    if batch.has_work_for_others() {
-        return Sequel::RepeatInNextBatch;
-    }
     let client = batch.client();
     if !client.front().settings.flush_enabled {
         binary::reply::status(out.bytes(), &request.header, Status::Unauthenticated);
@@ -146,7 +140,7 @@ fn flush_everywhere(
     if !client.worker().is_clustered() {
         return Sequel::Continue;
     }
-    batch.await_flush(order, format, from..out.bytes().len());
+    batch.await_flush(order, format, out.bytes().split_off(from));
     Sequel::EndBatch
 }
 

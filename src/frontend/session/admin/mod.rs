@@ -37,8 +37,6 @@ pub(super) enum Sequel {
     Continue,
     /// The replies so far go out first, and other connections get a turn.
     EndBatch,
-    /// The command was not executed, because the batch's earlier requests have to finish first.
-    RepeatInNextBatch,
     Close,
     Dump(ItemDump),
     Watch(Arc<Watcher>),
@@ -82,7 +80,7 @@ pub(super) fn text(
         AdminCommand::Watch(args) => return watching::text(client, args, out),
         AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),
         AdminCommand::Remote(command) => return remote::text(batch, command, out),
-        AdminCommand::Multiplex(version) => return multiplex(batch, version, out),
+        AdminCommand::Multiplex(version) => return multiplex(version, out),
         AdminCommand::ConfigCluster => cluster::config(client, out),
     }
     Sequel::Continue
@@ -123,10 +121,7 @@ pub(super) fn binary(
     Sequel::Continue
 }
 
-fn multiplex(batch: &RequestBatch<'_>, version: u64, out: &mut Output) -> Sequel {
-    if batch.has_work_for_others() {
-        return Sequel::RepeatInNextBatch;
-    }
+fn multiplex(version: u64, out: &mut Output) -> Sequel {
     if version != MUX_VERSION {
         let line = format!("CLIENT_ERROR this node only multiplexes in version {MUX_VERSION}\r\n");
         answer(false, line.as_bytes(), out);

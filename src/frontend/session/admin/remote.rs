@@ -67,9 +67,6 @@ fn may_flush(client: ClientContext<'_>) -> bool {
 }
 
 fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequel {
-    if batch.has_work_for_others() {
-        return Sequel::RepeatInNextBatch;
-    }
     let client = batch.client();
     let format = ReplyFormat::Line { noreply: false };
     let Some(prefix) = decoded_prefix(encoded) else {
@@ -101,7 +98,7 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
     if !client.worker().is_clustered() {
         return Sequel::Continue;
     }
-    batch.await_flush(order, &format, from..out.bytes().len());
+    batch.await_flush(order, &format, out.bytes().split_off(from));
     Sequel::EndBatch
 }
 

@@ -1,4 +1,4 @@
-//! The unfinished writes whose callers have hung up. A caller may go on through another connection as if its
+//! The unfinished writes whose clients have hung up. A client may go on through another connection as if its
 //! write were done, so whatever it does next has to take effect after that write.
 
 use ringcached_protocol::item::Timestamp;
@@ -6,27 +6,35 @@ use std::collections::BTreeMap;
 
 /// The orphans by their keys and IDs.
 #[derive(Debug, Default)]
-pub(super) struct Orphans(BTreeMap<(Box<[u8]>, u64), Orphan>);
+pub struct Orphans(BTreeMap<(Box<[u8]>, u64), Orphan>);
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Orphan {
+pub(crate) struct Orphan {
     accepted: Timestamp,
     /// Whether a later flush or failed write has not waited for it, so that its value has to be removed.
-    pub(super) is_overtaken: bool,
+    pub(crate) is_overtaken: bool,
 }
 
 impl Orphans {
+    /// Whether there is none.
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn add(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
+    pub(crate) fn add(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
         self.0.entry((key.into(), write)).or_insert(Orphan { accepted, is_overtaken: false });
     }
 
+    /// Whether a key has any.
+    #[must_use]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.last_before(key, u64::MAX, Timestamp::from_unix_ms(u64::MAX)).is_some()
+    }
+
     /// When the last orphan of a key was accepted, among those that a request has to follow.
-    pub(super) fn last_before(
+    pub(crate) fn last_before(
         &self,
         key: &[u8],
         write: u64,
@@ -41,14 +49,14 @@ impl Orphans {
     }
 
     /// Records that a write of this key has failed. The orphans that it had to follow are outdated by it.
-    pub(super) fn overtake(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
+    pub(crate) fn overtake(&mut self, key: &[u8], write: u64, accepted: Timestamp) {
         for (&(_, other), orphan) in self.0.range_mut((key.into(), 0)..=(key.into(), u64::MAX)) {
             orphan.is_overtaken |= (orphan.accepted, other) < (accepted, write);
         }
     }
 
     /// Records a flush of the keys with this prefix.
-    pub(super) fn overtake_all(&mut self, prefix: &[u8]) {
+    pub fn overtake_all(&mut self, prefix: &[u8]) {
         let later = self.0.range_mut((prefix.into(), 0)..);
         for (_, orphan) in later.take_while(|((key, _), _)| key.starts_with(prefix)) {
             orphan.is_overtaken = true;
@@ -56,7 +64,7 @@ impl Orphans {
     }
 
     /// Forgets a write that has ended, and returns it if it was an orphan.
-    pub(super) fn end(&mut self, key: &[u8], write: u64) -> Option<Orphan> {
+    pub(crate) fn end(&mut self, key: &[u8], write: u64) -> Option<Orphan> {
         self.0.remove(&(key.into(), write))
     }
 }

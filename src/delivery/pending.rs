@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The most memory for the keys: about 100,000 of 40 bytes.
+/// The most memory for the keys, unless the owner sets another limit: about 100,000 of 40 bytes.
 const KEY_BYTES_MAX: usize = 16 << 20;
 
 /// What an entry takes beside its key, in a tree whose nodes are half full.
@@ -16,91 +16,122 @@ const ENTRY_BYTES: usize = 128;
 const FLUSHES_MAX: usize = 64;
 
 /// Cleanups by key, and flushes. A key has at most one removal, and an undo for each lock that it may hold.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PendingList {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingList {
     keys: BTreeMap<Box<[u8]>, SmallVec<[KeyCleanup; 1]>>,
     flushes: Vec<PendingFlush>,
     bytes: usize,
+    bytes_max: usize,
     /// The entries that did not fit.
     dropped: u64,
 }
 
-/// What a write leaves to do for its key. Times are by the client's clock, unless they say otherwise.
+/// What a write leaves to do for its key. Times are by the clock of the list's owner, unless they say otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct KeyCleanup {
+pub struct KeyCleanup {
     /// The ID of that write.
-    pub(super) write: u64,
+    pub write: u64,
     /// A removal spares what is created after this time. For an undo, no attempt can be executed after it.
-    pub(super) at_ms: u64,
-    pub(super) kind: CleanupKind,
+    pub at_ms: u64,
+    /// Which items it removes.
+    pub kind: CleanupKind,
 }
 
+/// The two ways to clean up after a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) enum CleanupKind {
+pub enum CleanupKind {
     /// Removes the value that the write was to replace.
     Removal,
-    /// Removes the item that the write has created, if any. Its first attempt has named this time of the nodes.
-    Undo { first_sent_ms: u64 },
+    /// Removes the item that the write has created, if any.
+    Undo {
+        /// The time of the nodes that its first attempt has named.
+        first_sent_ms: u64,
+    },
 }
 
 /// A flush that the cluster may not have carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct PendingFlush {
-    pub(super) write: u64,
+pub struct PendingFlush {
+    /// Its ID, which no write has.
+    pub write: u64,
     /// Empty for all keys.
-    pub(super) prefix: Box<[u8]>,
+    pub prefix: Box<[u8]>,
     /// When it takes effect, by the client's clock.
-    pub(super) due_ms: u64,
+    pub due_ms: u64,
 }
 
 impl KeyCleanup {
-    pub(super) fn removal(write: u64, accepted: Timestamp) -> Self {
+    /// The removal of the value that a write was to replace.
+    #[must_use]
+    pub fn removal(write: u64, accepted: Timestamp) -> Self {
         Self { write, at_ms: accepted.unix_ms(), kind: CleanupKind::Removal }
     }
 
-    pub(super) fn is_removal(self) -> bool {
+    /// Whether it is no undo.
+    #[must_use]
+    pub fn is_removal(self) -> bool {
         self.kind == CleanupKind::Removal
     }
 
     /// Whether it may be sent. If it overtook a write that can still be executed, it would leave that behind.
-    pub(super) fn is_due(self, now: Timestamp) -> bool {
+    #[must_use]
+    pub fn is_due(self, now: Timestamp) -> bool {
         self.at_ms <= now.unix_ms()
     }
 }
 
+impl Default for PendingList {
+    fn default() -> Self {
+        let keys = BTreeMap::new();
+        Self { keys, flushes: Vec::new(), bytes: 0, bytes_max: KEY_BYTES_MAX, dropped: 0 }
+    }
+}
+
 impl PendingList {
+    /// Limits the memory for further keys.
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
     /// The number of keys and prefixes.
-    pub(super) fn len(&self) -> usize {
+    #[must_use]
+    pub fn len(&self) -> usize {
         self.keys.len() + self.flushes.len()
     }
 
+    /// Whether nothing is pending.
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.flushes.is_empty()
     }
 
     /// About the memory that the keys take.
-    pub(super) fn bytes(&self) -> usize {
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn dropped(&self) -> u64 {
+    /// The number of entries that did not fit.
+    #[must_use]
+    pub fn dropped(&self) -> u64 {
         self.dropped
     }
 
-    pub(super) fn add_dropped(&mut self, count: u64) {
+    /// Counts entries that did not fit into an earlier list.
+    pub fn add_dropped(&mut self, count: u64) {
         self.dropped = self.dropped.saturating_add(count);
     }
 
-    /// Returns false if the list is full.
-    pub(super) fn add(&mut self, key: &[u8], new: KeyCleanup) -> bool {
+    /// Adds a cleanup. Returns false if the list is full.
+    pub fn add(&mut self, key: &[u8], new: KeyCleanup) -> bool {
         let is_same =
             |old: &&mut KeyCleanup| old.write == new.write || old.is_removal() && new.is_removal();
         if let Some(old) = self.keys.get_mut(key).and_then(|all| all.iter_mut().find(is_same)) {
             if old.at_ms <= new.at_ms {
                 *old = new;
             }
-        } else if self.bytes + ENTRY_BYTES + key.len() > KEY_BYTES_MAX {
+        } else if self.bytes + ENTRY_BYTES + key.len() > self.bytes_max {
             self.dropped += 1;
             return false;
         } else {
@@ -112,7 +143,7 @@ impl PendingList {
 
     /// As on a node, a flush replaces one of the same prefix that is still to come. One that is due also covers
     /// the earlier ones.
-    pub(super) fn add_flush(&mut self, new: PendingFlush, now: Timestamp) {
+    pub fn add_flush(&mut self, new: PendingFlush, now: Timestamp) {
         let is_due = |flush: &PendingFlush| flush.due_ms <= now.unix_ms();
         let covers = |one: &PendingFlush, other: &PendingFlush| {
             one.prefix == other.prefix && is_due(one) && other.due_ms <= one.due_ms
@@ -129,7 +160,7 @@ impl PendingList {
     }
 
     /// Adds all of another list.
-    pub(super) fn absorb(&mut self, other: Self, now: Timestamp) {
+    pub fn absorb(&mut self, other: Self, now: Timestamp) {
         self.add_dropped(other.dropped);
         for (key, cleanup) in other.cleanups() {
             self.add(key, cleanup);
@@ -141,21 +172,36 @@ impl PendingList {
 
     /// The cleanups of a key, the oldest first.
     #[inline]
-    pub(super) fn of_key(&self, key: &[u8]) -> &[KeyCleanup] {
+    #[must_use]
+    pub fn of_key(&self, key: &[u8]) -> &[KeyCleanup] {
         self.keys.get(key).map_or(&[], SmallVec::as_slice)
     }
 
     /// The removal that stands for the flushes of this key which should have taken effect by now.
     #[inline]
-    pub(super) fn flush_of(&self, key: &[u8], now: Timestamp) -> Option<KeyCleanup> {
+    pub(crate) fn flush_of(&self, key: &[u8], now: Timestamp) -> Option<KeyCleanup> {
         let covers =
             |flush: &&PendingFlush| flush.due_ms <= now.unix_ms() && key.starts_with(&flush.prefix);
         let last = self.flushes.iter().filter(covers).max_by_key(|flush| flush.due_ms)?;
         Some(KeyCleanup::removal(last.write, Timestamp::from_unix_ms(last.due_ms)))
     }
 
+    /// The removal that is needless after a write that has left nothing of the old value. That of a later write
+    /// is not.
+    pub(crate) fn superseded(
+        &self,
+        key: &[u8],
+        write: u64,
+        accepted: Timestamp,
+    ) -> Option<KeyCleanup> {
+        let is_older = |old: &KeyCleanup| {
+            old.is_removal() && (old.write == write || old.at_ms < accepted.unix_ms())
+        };
+        self.of_key(key).iter().copied().find(is_older)
+    }
+
     /// Takes the cleanup of this write off the list. Returns whether it was there.
-    pub(super) fn finish(&mut self, key: &[u8], write: u64) -> bool {
+    pub fn finish(&mut self, key: &[u8], write: u64) -> bool {
         let Some(all) = self.keys.get_mut(key) else { return false };
         let Some(at) = all.iter().position(|cleanup| cleanup.write == write) else { return false };
         all.remove(at);
@@ -166,21 +212,25 @@ impl PendingList {
         true
     }
 
-    pub(super) fn finish_flush(&mut self, write: u64) {
+    /// Takes the flush with this ID off the list.
+    pub fn finish_flush(&mut self, write: u64) {
         self.flushes.retain(|flush| flush.write != write);
     }
 
     /// The keys after this one, in order.
-    pub(super) fn keys_after(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[KeyCleanup])> {
+    pub(crate) fn keys_after(&self, key: &[u8]) -> impl Iterator<Item = (&[u8], &[KeyCleanup])> {
         let later = self.keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
         later.map(|(key, all)| (&**key, all.as_slice()))
     }
 
-    pub(super) fn cleanups(&self) -> impl Iterator<Item = (&[u8], KeyCleanup)> {
+    /// All cleanups, by their keys.
+    pub fn cleanups(&self) -> impl Iterator<Item = (&[u8], KeyCleanup)> {
         self.keys_after(b"").flat_map(|(key, all)| all.iter().map(move |&cleanup| (key, cleanup)))
     }
 
-    pub(super) fn flushes(&self) -> &[PendingFlush] {
+    /// All flushes.
+    #[must_use]
+    pub fn flushes(&self) -> &[PendingFlush] {
         &self.flushes
     }
 }
@@ -213,6 +263,17 @@ mod tests {
         );
         assert!([3, 11, 12, 13].into_iter().all(|write| list.finish(b"k", write)));
         assert_eq!(list, PendingList::default());
+    }
+
+    #[test]
+    fn only_a_later_write_makes_a_removal_needless() {
+        let mut list = PendingList::default();
+        list.add(b"k", KeyCleanup::removal(1, at(10)));
+        let is_needless = |(write, ms)| list.superseded(b"k", write, at(ms)).is_some();
+        assert_eq!(
+            [(2, 9), (2, 10), (2, 11), (1, 10)].map(is_needless),
+            [false, false, true, true]
+        );
     }
 
     #[test]

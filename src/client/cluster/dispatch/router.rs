@@ -1,0 +1,84 @@
+//! Chooses the link for each attempt. A client knows the ring but no leases, so it can only guess the primary.
+
+use super::{DispatchCounts, DispatchPolicy};
+use crate::cluster::peer::{LinkJob, LinkKind, RequestRef};
+use crate::cluster::peers::{NodePeers, RouteKind};
+use ringcached_delivery::{NextAttempt, PeerId, ReplyRoom, RequestRouter, Route};
+use ringcached_protocol::item::{Get, Op, Request, Timestamp};
+use ringcached_protocol::mux::BODY_BYTES_MAX;
+
+/// A node that is short of memory makes a connection wait if a request has 4 KiB, so those go on the bulk link.
+const MAIN_LINK_VALUE_BYTES_MAX: usize = 3 << 10;
+
+/// Time only passes at a [tick](super::Dispatch::tick), so this is a wait for the next one.
+const NEXT_TICK_MS: u64 = 1;
+
+/// Routes the requests of the batch in one slot.
+pub(super) struct LinkRouter<'a> {
+    pub(super) peers: &'a mut NodePeers,
+    pub(super) counts: &'a mut DispatchCounts,
+    pub(super) policy: DispatchPolicy,
+    pub(super) slot: usize,
+    pub(super) serial: u64,
+    pub(super) now: Timestamp,
+}
+
+impl RequestRouter for LinkRouter<'_> {
+    type State = ();
+
+    #[inline]
+    fn route(&mut self, next: &NextAttempt<'_>, (): &mut ()) -> Route {
+        let NextAttempt { number, request, asked, tried, .. } = *next;
+        let kind = if !request.reads() {
+            RouteKind::Write
+        } else if request.wanted.footprint {
+            RouteKind::PrimaryRead
+        } else {
+            RouteKind::Read
+        };
+        let mut peer = self.peers.route(request.key.bytes(), kind, tried);
+        if peer.is_none() && asked.is_empty() {
+            if self.is_hopeless() {
+                return Route::GiveUp;
+            }
+            peer = if tried.is_empty() { self.peers.least_silent() } else { None };
+        }
+        let Some(peer) = peer else { return Route::NoNode };
+        let room = room_of(&request, next.room, self.now);
+        let is_bulky = request.op.value().len() > MAIN_LINK_VALUE_BYTES_MAX
+            || matches!(room, ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
+        let kind = if is_bulky && !next.is_cleanup { LinkKind::Bulk } else { LinkKind::Main };
+        let job = LinkJob::Item(RequestRef { slot: self.slot, serial: self.serial, number });
+        self.peers.get_mut(peer).link(kind).enqueue(job);
+        Route::Queued { peer: peer as PeerId, check_at: self.now.after_ms(NEXT_TICK_MS) }
+    }
+
+    #[inline]
+    fn wait_until(&mut self, peer: PeerId, _: bool, _: Timestamp) -> Option<Timestamp> {
+        self.peers.get(peer as usize).is_responsive().then(|| self.now.after_ms(NEXT_TICK_MS))
+    }
+
+    fn pause_ms(&self) -> u64 {
+        NEXT_TICK_MS
+    }
+
+    fn is_hopeless(&self) -> bool {
+        self.policy.is_hopeless(self.peers)
+    }
+
+    fn count_hidden_read(&mut self) {
+        self.counts.reads_hidden += 1;
+    }
+}
+
+/// The room to give a request. A node executes a `gat` before it postpones its value, which could not be fetched any
+/// more if the item has thereby expired.
+#[inline]
+pub(super) fn room_of(request: &Request<'_>, room: ReplyRoom, now: Timestamp) -> ReplyRoom {
+    match request.op {
+        Op::Get(Get { touch: Some(expiry), .. }) if expiry.has_passed(now) => {
+            ReplyRoom::Reserved(BODY_BYTES_MAX)
+        }
+        _ => room,
+    }
+}

@@ -1,0 +1,126 @@
+//! How long something may take, and when it next has to be looked at.
+
+use ringcached_protocol::item::Timestamp;
+
+/// A check that is this late means that the thread did not run.
+const LATE_MS: u64 = 20;
+
+/// The time that a thread then gets to read its sockets.
+const CATCH_UP_MS: u64 = 5;
+
+/// The timeout of a batch. However many of its requests wait, it needs only one timer, which is set to
+/// [`next_check`](Self::next_check).
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline {
+    since: Timestamp,
+    timeout_ms: u64,
+    /// Not even a restart extends it beyond this time.
+    limit: Timestamp,
+    next_check: Timestamp,
+    has_skipped_check: bool,
+}
+
+/// What to do at a [check](Deadline::check).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadlineCheck {
+    /// Nothing yet.
+    Wait,
+    /// Look at all that waits, and say again when that [has to be checked](Deadline::check_by).
+    Due,
+    /// Give up.
+    Expired,
+}
+
+impl Deadline {
+    /// Starts a timeout.
+    #[inline]
+    #[must_use]
+    pub fn new(now: Timestamp, timeout_ms: u64) -> Self {
+        let limit = Timestamp::from_unix_ms(u64::MAX);
+        let next_check = now.after_ms(timeout_ms);
+        Self { since: now, timeout_ms, limit, next_check, has_skipped_check: false }
+    }
+
+    /// When the time is up.
+    #[inline]
+    #[must_use]
+    pub fn at(&self) -> Timestamp {
+        self.since.after_ms(self.timeout_ms).min(self.limit)
+    }
+
+    /// Has the time end by then at the latest, because the caller has a deadline of its own.
+    #[inline]
+    pub fn limit_to(&mut self, limit: Timestamp) {
+        self.limit = self.limit.min(limit);
+        self.check_by(limit);
+    }
+
+    /// Starts the timeout again at this time, if that is later than its last start.
+    #[inline]
+    pub fn restart(&mut self, since: Timestamp) {
+        self.since = self.since.max(since);
+    }
+
+    /// Has the next check take place by this time.
+    #[inline]
+    pub fn check_by(&mut self, time: Timestamp) {
+        self.next_check = self.next_check.min(time);
+    }
+
+    /// When [`Self::check`] has to be called. An earlier call does nothing.
+    #[inline]
+    #[must_use]
+    pub fn next_check(&self) -> Timestamp {
+        self.next_check
+    }
+
+    /// Lets time pass.
+    ///
+    /// After a pause of the thread, answers that have arrived in time are still unread. Without a moment to read
+    /// them, every pause would fail requests that have succeeded, and hedge the others against healthy nodes.
+    #[inline]
+    pub fn check(&mut self, now: Timestamp) -> DeadlineCheck {
+        if now < self.next_check {
+            return DeadlineCheck::Wait;
+        }
+        self.has_skipped_check = now > self.next_check.after_ms(LATE_MS) && !self.has_skipped_check;
+        if self.has_skipped_check {
+            self.next_check = now.after_ms(CATCH_UP_MS);
+            return DeadlineCheck::Wait;
+        }
+        self.next_check = self.at();
+        if now >= self.at() { DeadlineCheck::Expired } else { DeadlineCheck::Due }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::DeadlineCheck::{Due, Expired, Wait};
+    use super::*;
+
+    fn at(ms: u64) -> Timestamp {
+        Timestamp::from_unix_ms(ms)
+    }
+
+    #[test]
+    fn a_check_is_due_once_at_the_earliest_time_that_was_asked_for() {
+        let mut deadline = Deadline::new(at(0), 100);
+        deadline.check_by(at(30));
+        deadline.check_by(at(50));
+        assert_eq!([29, 30, 50, 100].map(|ms| deadline.check(at(ms))), [Wait, Due, Wait, Expired]);
+    }
+
+    #[test]
+    fn a_thread_that_was_paused_gets_one_moment_to_read_its_answers() {
+        let mut deadline = Deadline::new(at(0), 100);
+        assert_eq!([500, 501, 900].map(|ms| deadline.check(at(ms))), [Wait, Wait, Expired]);
+    }
+
+    #[test]
+    fn a_restart_does_not_extend_the_deadline_of_the_caller() {
+        let mut deadline = Deadline::new(at(0), 100);
+        deadline.limit_to(at(150));
+        deadline.restart(at(90));
+        assert_eq!([100, 150].map(|ms| deadline.check(at(ms))), [Due, Expired]);
+    }
+}

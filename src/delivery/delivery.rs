@@ -1,0 +1,721 @@
+//! One batch of requests, from its first attempts until each has an answer.
+//!
+//! Every attempt at a write carries the same ID, and its primary keeps a receipt. So a write may be sent again
+//! although it may have been executed: if primary A dies after it has copied an `incr` to B, the retry finds the
+//! receipt at B, and gets the same reply without counting twice.
+//!
+//! A write that fails all the same leaves a cleanup, because applications ignore errors of a cache. After a `set` or
+//! a `delete`, that removes the old value. After an `add`, it undoes the lock that nobody knows to hold. Until then,
+//! reads of the key miss, and a write takes the cleanup along.
+
+use crate::cleanups::removal_of;
+use crate::{
+    CleanupKind, CleanupList, Deadline, DeadlineCheck, KeyCleanup, NextAttempt, Orphans, PeerId,
+    PendingList, RequestAnswer, RequestRouter, RequestSet, Route,
+};
+use ringcached_protocol::item::{
+    CLIENT_TIMEOUT_MIN, Failure, Op, Outcome, Request, StoreMode, Timestamp,
+};
+use smallvec::SmallVec;
+
+/// A read ends when this many nodes have failed it.
+const READ_FAILURES_MAX: u8 = 2;
+
+/// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
+const OVERDUE_PARTS: u64 = 8;
+
+/// The pause before a request goes to a node again that has deferred it.
+const DEFERRED_MS: u64 = 2;
+
+/// The longest backoff of a write whose attempts keep ending in doubt. Each carries its value across the network twice.
+const BACKOFF_MS_MAX: u64 = 100;
+
+/// A state machine for one batch. Its owner calls [`advance_all`](Self::advance_all) once, and then
+/// [`end_attempt`](Self::end_attempt) and [`advance`](Self::advance) for each reply, and [`tick`](Self::tick) as
+/// time passes, until the batch [is over](Self::is_over).
+#[derive(Debug)]
+pub struct Delivery<S = ()> {
+    requests: RequestSet<S>,
+    unanswered: usize,
+    accepted: Timestamp,
+    deadline: Deadline,
+    purpose: BatchPurpose,
+    pace: BatchPace,
+    /// Whether the client has timed out, so that it won't release a lock that it gets.
+    has_given_up: bool,
+}
+
+/// For whom a batch is delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchPurpose {
+    /// A client, whose failed writes leave cleanups.
+    Client,
+    /// A proxy. It cleans up itself, because only it knows whether a write has succeeded through another node.
+    Relay,
+    /// The batch comes from a [`Cleaner`](crate::Cleaner).
+    Cleanup,
+}
+
+/// How long a batch may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchPace {
+    /// Until the deadline.
+    Usual,
+    /// Its client has already waited for a batch before it that ran into the deadline. A long pipeline would
+    /// otherwise wait that long for each of its batches.
+    Overdue,
+}
+
+/// The message for a node. Times of attempts are by the nodes' clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// A read, which any owner may answer any number of times.
+    Read {
+        /// Whether a node has been sent it before.
+        is_repeated: bool,
+    },
+    /// A write that no node has executed.
+    First {
+        /// Its ID.
+        write: u64,
+        /// When it is sent.
+        sent_ms: u64,
+    },
+    /// A write that may have been executed.
+    Retry {
+        /// Its ID.
+        write: u64,
+        /// When its first attempt was sent.
+        first_sent_ms: u64,
+    },
+    /// The cleanup after another write.
+    Cleanup(KeyCleanup),
+}
+
+/// How an attempt has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptOutcome<'a> {
+    /// The node has answered.
+    Answer(RequestAnswer<'a>),
+    /// It may have been executed, and is not going to be acknowledged.
+    Lost,
+    /// It has not been executed, and another node may take it.
+    Refused,
+    /// It has not been executed, and the same node may take it after a pause.
+    Deferred,
+}
+
+/// How far one request has got.
+#[derive(Debug, Default)]
+pub(crate) struct RequestProgress {
+    write: u64,
+    asked: SmallVec<[PeerId; 2]>,
+    tried: SmallVec<[PeerId; 2]>,
+    /// When the last attempt was routed, and the earliest time for the next.
+    routed_at: Timestamp,
+    retry_at: Timestamp,
+    /// The attempts that may have been executed.
+    sends: u16,
+    failures: u8,
+    /// The time that the first of them has named. It only means something for a write with any.
+    first_sent_ms: u64,
+    /// The cleanup that has to succeed first, so that the write neither builds on an outdated value nor is undone.
+    pub(crate) cleanup: Option<KeyCleanup>,
+    /// The last pending flush for which the key has been removed.
+    flushed_for: Option<u64>,
+    /// Until when it has had to wait for an earlier write of its key.
+    waited_until: Option<Timestamp>,
+}
+
+/// What stands between a request and its node.
+enum Obstacle {
+    /// The key's value may be outdated.
+    Hidden,
+    /// Another write of the key has to end.
+    Wait,
+    Cleanup(KeyCleanup),
+}
+
+impl<S> Delivery<S> {
+    /// Begins to deliver the requests that have no answer yet. No two writes of a cluster may get the same ID from
+    /// `next_write`.
+    #[inline]
+    pub fn new(
+        mut requests: RequestSet<S>,
+        (purpose, pace): (BatchPurpose, BatchPace),
+        timeout_ms: u64,
+        now: Timestamp,
+        mut next_write: impl FnMut() -> u64,
+    ) -> Self {
+        let mut unanswered = 0;
+        for number in 0..requests.len() {
+            unanswered += usize::from(!requests.is_answered(number));
+            // A write whose value was postponed is fetched by a retry, so that it is not executed twice.
+            let progress = requests.progress_mut(number);
+            if progress.sends == 0 {
+                progress.write = next_write();
+            }
+        }
+        let parts = if pace == BatchPace::Overdue { OVERDUE_PARTS } else { 1 };
+        let deadline = Deadline::new(now, timeout_ms.div_ceil(parts));
+        Self { requests, unanswered, accepted: now, deadline, purpose, pace, has_given_up: false }
+    }
+
+    /// The requests, with the answers so far.
+    #[inline]
+    #[must_use]
+    pub fn requests(&self) -> &RequestSet<S> {
+        &self.requests
+    }
+
+    /// A request, and what its router keeps with it.
+    #[inline]
+    pub fn request_with_state(&mut self, number: usize) -> (Request<'_>, &mut S) {
+        let (request, _, state) = self.requests.parts_mut(number);
+        (request, state)
+    }
+
+    /// Ends the delivery.
+    #[inline]
+    #[must_use]
+    pub fn into_requests(self) -> RequestSet<S> {
+        self.requests
+    }
+
+    /// Whether all requests have an answer.
+    #[inline]
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.unanswered == 0
+    }
+
+    /// When the delivery began.
+    #[inline]
+    #[must_use]
+    pub fn accepted(&self) -> Timestamp {
+        self.accepted
+    }
+
+    /// No node may execute an attempt after this deadline.
+    #[inline]
+    #[must_use]
+    pub fn deadline(&self) -> &Deadline {
+        &self.deadline
+    }
+
+    /// The deadline, to limit or restart it.
+    #[inline]
+    pub fn deadline_mut(&mut self) -> &mut Deadline {
+        &mut self.deadline
+    }
+
+    /// Lets time pass: hedges and retries what is due, or gives up. Returns whether the deadline has ended the batch.
+    #[inline]
+    pub fn tick(
+        &mut self,
+        now: Timestamp,
+        router: &mut impl RequestRouter<State = S>,
+        cleanups: &mut impl CleanupList,
+    ) -> bool {
+        let check = if self.is_over() { DeadlineCheck::Wait } else { self.deadline.check(now) };
+        match check {
+            DeadlineCheck::Wait => {}
+            DeadlineCheck::Due => self.advance_all(now, router, cleanups),
+            DeadlineCheck::Expired => self.give_up(now, cleanups),
+        }
+        check == DeadlineCheck::Expired
+    }
+
+    /// [Advances](Self::advance) all requests.
+    #[inline]
+    pub fn advance_all(
+        &mut self,
+        now: Timestamp,
+        router: &mut impl RequestRouter<State = S>,
+        cleanups: &mut impl CleanupList,
+    ) {
+        (0..self.requests.len()).for_each(|number| self.advance(number, now, router, cleanups));
+    }
+
+    /// Takes the next step for a request, if there is one to take now.
+    #[inline]
+    pub fn advance(
+        &mut self,
+        number: usize,
+        now: Timestamp,
+        router: &mut impl RequestRouter<State = S>,
+        cleanups: &mut impl CleanupList,
+    ) {
+        if self.requests.is_answered(number) || now >= self.deadline.at() {
+            return;
+        }
+        if let Some(until) = self.waits_until(number, now, router) {
+            return self.deadline.check_by(until);
+        }
+        // This is checked before every attempt, because a proxy may have changed sides since the last one.
+        if cleanups.is_clear() || self.clear_obstacle(number, now, router, cleanups) {
+            self.route(number, now, router, cleanups);
+        }
+    }
+
+    /// Until when a request needs no further attempt, because it pauses or is in flight.
+    #[inline]
+    fn waits_until(
+        &self,
+        number: usize,
+        now: Timestamp,
+        router: &mut impl RequestRouter,
+    ) -> Option<Timestamp> {
+        let progress = self.requests.progress(number);
+        if now < progress.retry_at {
+            return Some(progress.retry_at);
+        }
+        progress.asked.iter().find_map(|&peer| {
+            let request = self.requests.request(number);
+            // A write that may have no effect leaves no receipt then, so a second attempt could take effect later.
+            if request.reads() || request.op.outdates_item() {
+                router.wait_until(peer, request.reads(), progress.routed_at)
+            } else {
+                Some(self.deadline.at())
+            }
+        })
+    }
+
+    #[inline]
+    fn route(
+        &mut self,
+        number: usize,
+        now: Timestamp,
+        router: &mut impl RequestRouter<State = S>,
+        cleanups: &mut impl CleanupList,
+    ) {
+        let room = self.requests.room(number);
+        let (request, progress, state) = self.requests.parts_mut(number);
+        let next = NextAttempt {
+            number,
+            request,
+            is_cleanup: progress.cleanup.is_some(),
+            room,
+            pace: self.pace,
+            asked: &progress.asked,
+            tried: &progress.tried,
+        };
+        match router.route(&next, state) {
+            Route::Queued { peer, check_at } => {
+                if progress.sends == 0 && progress.waited_until.is_some() {
+                    progress.waited_until = Some(now);
+                }
+                progress.asked.push(peer);
+                progress.routed_at = now;
+                self.deadline.check_by(check_at);
+            }
+            Route::NoNode => {
+                // It grows slowly, because a client is waiting for the moment that a link is back.
+                let doubts = if request.reads() { 0 } else { u64::from(progress.sends) };
+                let backoff_ms = (doubts * doubts / 4).min(BACKOFF_MS_MAX);
+                progress.tried.clear();
+                progress.retry_at = now.after_ms(router.pause_ms() + backoff_ms);
+                self.deadline.check_by(progress.retry_at);
+            }
+            Route::Blocked => {}
+            Route::GiveUp => self.finish_unanswered(number, now, cleanups),
+            Route::Answer(answer) => {
+                let answer = unless_in_doubt(answer, !request.reads() && progress.sends > 0);
+                self.finish(number, answer, now, cleanups);
+            }
+        }
+    }
+
+    /// Counts an attempt that is being sent at this time of the nodes' clock. Returns none if the request has been
+    /// answered since it was routed.
+    #[inline]
+    pub fn begin_attempt(&mut self, number: usize, now_ms: u64) -> Option<Attempt> {
+        if self.requests.is_answered(number) {
+            return None;
+        }
+        let (request, progress, _) = self.requests.parts_mut(number);
+        if let Some(cleanup) = progress.cleanup {
+            return Some(Attempt::Cleanup(cleanup));
+        }
+        let is_repeated = progress.sends > 0;
+        progress.sends = progress.sends.saturating_add(1);
+        Some(if request.reads() {
+            Attempt::Read { is_repeated }
+        } else if is_repeated {
+            Attempt::Retry { write: progress.write, first_sent_ms: progress.first_sent_ms }
+        } else {
+            progress.first_sent_ms = now_ms;
+            Attempt::First { write: progress.write, sent_ms: now_ms }
+        })
+    }
+
+    /// The cleanup that is being sent in the place of a request, if any.
+    #[inline]
+    #[must_use]
+    pub fn cleanup_before(&self, number: usize) -> Option<KeyCleanup> {
+        self.requests.progress(number).cleanup
+    }
+
+    /// Whether the next attempt at a request is a retry or a cleanup, which may have to copy the item that it finds.
+    #[inline]
+    #[must_use]
+    pub fn is_repeated_write(&self, number: usize) -> bool {
+        let progress = self.requests.progress(number);
+        progress.cleanup.is_some() || progress.sends > 0 && !self.requests.request(number).reads()
+    }
+
+    /// What the current attempt at a request has to execute.
+    #[inline]
+    #[must_use]
+    pub fn request_to_send(&self, number: usize) -> Request<'_> {
+        let request = self.requests.request(number);
+        if self.cleanup_before(number).is_some() { removal_of(request.key) } else { request }
+    }
+
+    /// Records how an attempt has ended. Nothing is sent until the request is [advanced](Self::advance), so that the
+    /// router can first learn from the reply.
+    #[inline]
+    pub fn end_attempt(
+        &mut self,
+        number: usize,
+        peer: PeerId,
+        outcome: AttemptOutcome<'_>,
+        now: Timestamp,
+        cleanups: &mut impl CleanupList,
+    ) {
+        if self.requests.is_answered(number) {
+            return;
+        }
+        let (request, progress, _) = self.requests.parts_mut(number);
+        progress.asked.retain(|&mut asked| asked != peer);
+        let earlier_sends = progress.sends.saturating_sub(progress.cleanup.is_none().into());
+        match outcome {
+            AttemptOutcome::Answer(answer @ RequestAnswer::Done(..)) if !request.reads() => {
+                self.acknowledge(number, answer, now, cleanups);
+            }
+            AttemptOutcome::Answer(RequestAnswer::Failed(_)) if !progress.asked.is_empty() => {
+                progress.tried.push(peer);
+            }
+            AttemptOutcome::Answer(RequestAnswer::Failed(_))
+                if request.reads() && progress.failures + 1 < READ_FAILURES_MAX =>
+            {
+                progress.failures += 1;
+                progress.tried.push(peer);
+            }
+            AttemptOutcome::Answer(answer) => {
+                let answer = unless_in_doubt(answer, !request.reads() && earlier_sends > 0);
+                self.finish(number, answer, now, cleanups);
+            }
+            AttemptOutcome::Lost => progress.tried.push(peer),
+            AttemptOutcome::Refused => {
+                progress.sends = earlier_sends;
+                progress.tried.push(peer);
+            }
+            AttemptOutcome::Deferred => {
+                progress.sends = earlier_sends;
+                progress.retry_at = now.after_ms(DEFERRED_MS);
+            }
+        }
+    }
+
+    /// Records that a write, or the cleanup before it, is done.
+    #[inline]
+    fn acknowledge(
+        &mut self,
+        number: usize,
+        answer: RequestAnswer<'_>,
+        now: Timestamp,
+        cleanups: &mut impl CleanupList,
+    ) {
+        let (request, progress, _) = self.requests.parts_mut(number);
+        let key = request.key.bytes();
+        if let Some(cleanup) = progress.cleanup.take() {
+            if cleanups.inspect(|pending, _| pending.flush_of(key, now)) == Some(cleanup) {
+                progress.flushed_for = Some(cleanup.write);
+            }
+            cleanups.finish(key, cleanup.write);
+            progress.asked.clear();
+            if self.purpose != BatchPurpose::Cleanup {
+                return;
+            }
+        } else if !cleanups.is_clear()
+            && self.purpose == BatchPurpose::Client
+            && request.op.discards_value()
+            && let Some(older) = cleanups
+                .inspect(|pending, _| pending.superseded(key, progress.write, self.accepted))
+        {
+            cleanups.finish(key, older.write);
+        }
+        self.finish(number, answer, now, cleanups);
+    }
+
+    /// The cleanup that another side of a partition needs, if it lacks the current attempt at a write, which has had
+    /// this outcome.
+    #[must_use]
+    pub fn cleanup_elsewhere(&self, number: usize, outcome: Outcome) -> Option<KeyCleanup> {
+        let progress = self.requests.progress(number);
+        let request = self.requests.request(number);
+        let has_found_item =
+            outcome == Outcome::Exists || outcome == Outcome::NotStored && may_take_lock(&request);
+        // A removal spares what its own write has left. That must not be something made from the old value.
+        let write = if request.op.discards_value() { progress.write } else { !progress.write };
+        let own = KeyCleanup::removal(write, progress.waited_until.unwrap_or(self.accepted));
+        progress.cleanup.or((!has_found_item).then_some(own))
+    }
+
+    /// Returns whether a request can be sent, perhaps with a cleanup in its place.
+    #[cold]
+    fn clear_obstacle(
+        &mut self,
+        number: usize,
+        now: Timestamp,
+        router: &mut impl RequestRouter,
+        cleanups: &mut impl CleanupList,
+    ) -> bool {
+        match cleanups.inspect(|pending, orphans| self.obstacle(number, now, pending, orphans)) {
+            None => return true,
+            Some(Obstacle::Cleanup(cleanup)) => {
+                self.requests.progress_mut(number).cleanup = Some(cleanup);
+                return true;
+            }
+            Some(Obstacle::Hidden) => {
+                router.count_hidden_read();
+                self.finish(number, RequestAnswer::MISS, now, cleanups);
+            }
+            Some(Obstacle::Wait) if self.pace == BatchPace::Overdue || router.is_hopeless() => {
+                self.finish_unanswered(number, now, cleanups);
+            }
+            Some(Obstacle::Wait) => {
+                self.requests.progress_mut(number).waited_until = Some(now);
+                self.deadline.check_by(now.after_ms(router.pause_ms()));
+            }
+        }
+        false
+    }
+
+    fn obstacle(
+        &self,
+        number: usize,
+        now: Timestamp,
+        pending: &PendingList,
+        orphans: &Orphans,
+    ) -> Option<Obstacle> {
+        let progress = self.requests.progress(number);
+        let request = self.requests.request(number);
+        let key = request.key.bytes();
+        let flush = pending.flush_of(key, now);
+        let orphaned_at = orphans.last_before(key, progress.write, self.accepted);
+        if request.reads() {
+            // A client that has hung up at once has a right to its write, which is about to be done.
+            let is_slow = |at: Timestamp| now >= at + CLIENT_TIMEOUT_MIN;
+            let is_hidden = !pending.of_key(key).is_empty()
+                || flush.is_some()
+                || orphaned_at.is_some_and(is_slow);
+            return if is_hidden {
+                Some(Obstacle::Hidden)
+            } else {
+                orphaned_at.map(|_| Obstacle::Wait)
+            };
+        }
+        if progress.cleanup.is_some() || !progress.asked.is_empty() {
+            return None;
+        }
+        if orphaned_at.is_some() {
+            return Some(Obstacle::Wait);
+        }
+        // Even a `set` takes a removal along. That leaves a receipt, so a copy of the removal that the cleaner has
+        // under way cannot take the new value. The removal of the write itself would take the place of its retry.
+        let discards_value = request.op.discards_value();
+        let is_needed = |cleanup: &KeyCleanup| {
+            cleanup.write != progress.write
+                && (cleanup.is_due(now) || !cleanup.is_removal() || !discards_value)
+        };
+        // A flush may not finish for as long as some fault lasts, so only this key is removed.
+        let flush =
+            flush.filter(|flush| progress.flushed_for != Some(flush.write) && !discards_value);
+        let first = pending.of_key(key).iter().copied().find(is_needed).or(flush)?;
+        Some(if first.is_due(now) { Obstacle::Cleanup(first) } else { Obstacle::Wait })
+    }
+
+    /// Records that the client has closed its connection. It may go on through another as if its writes were done, so
+    /// their keys miss until they are, and later writes wait. If it has timed out, it won't release a lock that it
+    /// gets, so that is undone, and the answer becomes a failure.
+    pub fn hang_up(&mut self, now: Timestamp, cleanups: &mut impl CleanupList) {
+        self.orphan(now >= self.accepted + CLIENT_TIMEOUT_MIN, now, cleanups);
+    }
+
+    /// Like [`Self::hang_up`], for a client that is sure not to get the answers.
+    pub fn abandon(&mut self, now: Timestamp, cleanups: &mut impl CleanupList) {
+        self.orphan(true, now, cleanups);
+    }
+
+    fn orphan(&mut self, has_given_up: bool, now: Timestamp, cleanups: &mut impl CleanupList) {
+        self.has_given_up |= has_given_up;
+        for number in 0..self.requests.len() {
+            let request = self.requests.request(number);
+            if self.requests.is_answered(number) {
+                if has_given_up {
+                    self.undo_if_taken(number, now, cleanups);
+                }
+            } else if request.op.outdates_item() || may_take_lock(&request) {
+                let key = request.key.bytes();
+                let write = self.requests.progress(number).write;
+                cleanups.change_orphans(|orphans| orphans.add(key, write, self.accepted));
+                // Its client has seen it fail, so the old value must go even if this process dies.
+                if has_given_up && request.op.discards_value() {
+                    cleanups.add(key, KeyCleanup::removal(write, self.accepted));
+                }
+            }
+        }
+    }
+
+    /// Ends a batch whose client is not going to get the answers, and that nobody is going to drive any further.
+    pub fn discard(&mut self, now: Timestamp, cleanups: &mut impl CleanupList) {
+        if self.purpose == BatchPurpose::Client {
+            (0..self.requests.len()).for_each(|number| self.undo_if_taken(number, now, cleanups));
+        }
+        self.give_up(now, cleanups);
+    }
+
+    /// Ends the requests that have no answer.
+    #[cold]
+    pub fn give_up(&mut self, now: Timestamp, cleanups: &mut impl CleanupList) {
+        for number in 0..self.requests.len() {
+            if !self.requests.is_answered(number) {
+                self.finish_unanswered(number, now, cleanups);
+            }
+        }
+    }
+
+    fn finish_unanswered(
+        &mut self,
+        number: usize,
+        now: Timestamp,
+        cleanups: &mut impl CleanupList,
+    ) {
+        let was_sent = self.requests.progress(number).sends > 0;
+        self.finish(number, RequestAnswer::Unanswered { was_sent }, now, cleanups);
+    }
+
+    #[inline]
+    fn finish(
+        &mut self,
+        number: usize,
+        answer: RequestAnswer<'_>,
+        now: Timestamp,
+        cleanups: &mut impl CleanupList,
+    ) {
+        self.requests.set_answer(number, answer);
+        self.unanswered -= 1;
+        if !matches!(answer, RequestAnswer::Done(..)) || self.has_given_up {
+            self.clean_up_after(number, now, cleanups);
+        }
+        if self.purpose == BatchPurpose::Client && !cleanups.is_clear() {
+            self.update_orphans(number, now, cleanups);
+        }
+    }
+
+    /// Records what is left to do after a request that has failed, or whose client has given up.
+    #[cold]
+    fn clean_up_after(&mut self, number: usize, now: Timestamp, cleanups: &mut impl CleanupList) {
+        let request = self.requests.request(number);
+        let key = request.key.bytes();
+        let progress = self.requests.progress(number);
+        let may_have_run = match (self.requests.answer(number), progress.cleanup) {
+            // The write would have been denied too, and then changes nothing.
+            (RequestAnswer::Denied(_), Some(denied)) => return cleanups.finish(key, denied.write),
+            _ if self.purpose != BatchPurpose::Client => return,
+            (RequestAnswer::Failed(failure), _) => !failure.has_changed_nothing(),
+            (RequestAnswer::Unanswered { was_sent }, _) => was_sent,
+            _ => return self.undo_if_taken(number, now, cleanups),
+        };
+        if request.op.outdates_item() {
+            // What an earlier write has stored in the meantime is an old value too.
+            let accepted = progress.waited_until.unwrap_or(self.accepted);
+            cleanups.add(key, KeyCleanup::removal(progress.write, accepted));
+        } else if may_have_run && may_take_lock(&request) {
+            self.undo(number, now, cleanups);
+        }
+    }
+
+    /// Fails a request that has made its client the holder of a lock, or of the right to recache.
+    fn undo_if_taken(&mut self, number: usize, now: Timestamp, cleanups: &mut impl CleanupList) {
+        let outcome = self.requests.outcome(number);
+        if may_take_lock(&self.requests.request(number))
+            && matches!(outcome, Some(Outcome::Stored | Outcome::Found { won: true, .. }))
+        {
+            self.undo(number, now, cleanups);
+            self.requests.set_answer(number, RequestAnswer::Failed(Failure::Unacknowledged));
+        }
+    }
+
+    /// Has the lock removed that a request may have taken, once no attempt can be executed any more.
+    fn undo(&self, number: usize, now: Timestamp, cleanups: &mut impl CleanupList) {
+        let &RequestProgress { write, first_sent_ms, sends, .. } = self.requests.progress(number);
+        if sends == 0 {
+            return;
+        }
+        let is_over = sends == 1 && self.requests.outcome(number).is_some();
+        let at_ms = if is_over { now } else { self.deadline.at() }.unix_ms();
+        let undo = KeyCleanup { write, at_ms, kind: CleanupKind::Undo { first_sent_ms } };
+        cleanups.add(self.requests.request(number).key.bytes(), undo);
+    }
+
+    /// Records the end of a request, which may be an orphan, or may have failed while it waited for one.
+    #[cold]
+    fn update_orphans(&self, number: usize, now: Timestamp, cleanups: &mut impl CleanupList) {
+        let request = self.requests.request(number);
+        let key = request.key.bytes();
+        let &RequestProgress { write, sends, .. } = self.requests.progress(number);
+        let has_failed = self.requests.outcome(number).is_none();
+        let orphan = cleanups.change_orphans(|orphans| {
+            if has_failed && request.op.outdates_item() {
+                orphans.overtake(key, write, self.accepted);
+            }
+            orphans.end(key, write)
+        });
+        let (Some(orphan), Op::Store(_), true) = (orphan, request.op, request.op.outdates_item())
+        else {
+            return;
+        };
+        // If it has been given up early, as in an upgrade, a node may execute it until its deadline, on top of
+        // later writes. With the ID of the write, the removal would spare its value.
+        if has_failed && sends > 0 && now < self.deadline.at() {
+            cleanups.add(key, KeyCleanup::removal(!write, self.deadline.at()));
+        } else if orphan.is_overtaken {
+            cleanups.add(key, KeyCleanup::removal(!write, now));
+        }
+    }
+}
+
+impl RequestProgress {
+    /// Prepares a request for another batch, in which its value is fetched.
+    pub(crate) fn reopen(&mut self, reads: bool) {
+        let sends = if reads { 0 } else { self.sends };
+        *self =
+            Self { write: self.write, sends, first_sent_ms: self.first_sent_ms, ..Self::default() };
+    }
+}
+
+/// A failure must not claim that nothing was changed if an earlier attempt may have been executed.
+#[inline]
+fn unless_in_doubt(answer: RequestAnswer<'_>, is_in_doubt: bool) -> RequestAnswer<'_> {
+    let denies_change = match answer {
+        RequestAnswer::Failed(failure) => failure.has_changed_nothing(),
+        answer => answer == RequestAnswer::RateLimited,
+    };
+    if is_in_doubt && denies_change {
+        RequestAnswer::Failed(Failure::Unacknowledged)
+    } else {
+        answer
+    }
+}
+
+/// Whether a request may leave something behind that keeps others waiting until its client acts.
+fn may_take_lock(request: &Request<'_>) -> bool {
+    match request.op {
+        Op::Store(write) => write.mode == StoreMode::Add,
+        Op::Get(get) => get.recache.is_some() && !request.reads(),
+        _ => false,
+    }
+}

@@ -1,0 +1,479 @@
+//! Takes the attempts of one batch to the nodes that are to execute them, and reports how they end. The requests that
+//! are routed together share one call for each target.
+//!
+//! A call to this node is executed by the same [`ReplyBuilder`] as one that arrives from another.
+
+use super::router::{OwnerRouter, RouteState};
+use super::waiting::retry_pause_ms;
+use super::{NodeDelivery, mirroring};
+use ringcached_calls::{CallOutcome, Completion, Replies};
+use ringcached_connections::Reserved;
+use ringcached_delivery::{Attempt, AttemptOutcome, ReplyRoom, RequestAnswer, Value};
+use ringcached_links::CALL_MS;
+use ringcached_protocol::item::{Failure, Request, WantedValue};
+use ringcached_replication::{CopyTurn, FlashWait, PendingReplies, ReplyBuilder, Worker};
+use ringcached_ring::NodeId;
+use ringcached_wire::{Execute, ForwardedRequest, Reply, Role, WriteAttempt, WriteId, WriteTag};
+use smallvec::SmallVec;
+use std::mem;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The calls of one batch.
+#[derive(Default)]
+pub(super) struct ExecuteCalls {
+    open: Vec<ExecuteCall>,
+    /// The memory for the values that have arrived.
+    rooms: Vec<Reserved>,
+    turn: Turn,
+    /// The last call that has ended.
+    holdup: Option<Holdup>,
+}
+
+/// Whom a call asks, and for what.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CallTarget {
+    pub(super) node: NodeId,
+    pub(super) role: Role,
+    /// Reads have calls of their own, because the reply to a write waits for its replicas.
+    pub(super) only_reads: bool,
+}
+
+/// What a batch has waited for longest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holdup {
+    pub(crate) node: NodeId,
+    /// Whether that node was to acknowledge copies, and not to execute requests.
+    pub(crate) is_replica: bool,
+    /// The number of a request that has waited for it.
+    pub(crate) request: usize,
+}
+
+struct ExecuteCall {
+    target: CallTarget,
+    /// The numbers of its requests within the batch.
+    numbers: SmallVec<[usize; 2]>,
+    flight: Flight,
+    room: Option<Reserved>,
+}
+
+enum Flight {
+    /// The call is still taking requests.
+    Unsent,
+    Remote(Arc<Completion>),
+    /// This node is going to execute the call after this wait, with this many bytes for its replies.
+    Loading(Box<FlashWait>, usize),
+    Local(PendingReplies),
+    /// The primary has left an owner out of these writes that this node still lets serve. Usually the news that the
+    /// owner is down is only moments away. But a primary that was cut off has declared healthy owners down, and one
+    /// of them may take over without the writes.
+    Disputed(Replies),
+}
+
+/// The batch's place among those whose writes were postponed for lack of [memory](ringcached_replication::CopyMemory).
+#[derive(Default)]
+enum Turn {
+    #[default]
+    None,
+    Waiting(Pin<Box<dyn Future<Output = CopyTurn>>>),
+    /// The writes have yet to be routed.
+    Granted(CopyTurn),
+    InUse(#[expect(dead_code, reason = "dropping it ends the turn")] CopyTurn),
+}
+
+impl ExecuteCalls {
+    #[inline]
+    pub(super) fn begin(&mut self) {
+        self.holdup = None;
+    }
+
+    /// Queues a request for the next [`Self::send`].
+    #[inline]
+    pub(super) fn add(&mut self, target: CallTarget, number: usize) {
+        let takes_it = |call: &&mut ExecuteCall| {
+            call.target == target && matches!(call.flight, Flight::Unsent)
+        };
+        if let Some(call) = self.open.iter_mut().find(takes_it) {
+            return call.numbers.push(number);
+        }
+        let numbers = SmallVec::from_slice(&[number]);
+        self.open.push(ExecuteCall { target, numbers, flight: Flight::Unsent, room: None });
+    }
+
+    /// Whether postponed writes may be sent again now. If not, the batch is advanced when they may.
+    #[cold]
+    pub(super) fn has_turn(&mut self, worker: &Worker) -> bool {
+        if matches!(self.turn, Turn::None) {
+            self.turn = Turn::Waiting(Box::pin(worker.copy_memory().take_turn()));
+        }
+        matches!(self.turn, Turn::Granted(_))
+    }
+
+    /// Sends the calls that have been queued.
+    #[inline]
+    pub(super) fn send(&mut self, worker: &Worker, batch: &mut NodeDelivery) {
+        for call in self.open.iter_mut().filter(|call| matches!(call.flight, Flight::Unsent)) {
+            let values = call.numbers.iter().filter_map(|&number| room_for_value(batch, number));
+            let (room_bytes, room) = worker.rpc().reply_memory().room_for_call(values);
+            call.room = room;
+            call.flight = if call.target.node == worker.router().me() {
+                call.begin_here(worker, batch, room_bytes)
+            } else {
+                call.forward(worker, batch, room_bytes)
+            };
+        }
+    }
+
+    /// Whether [`Self::take_replies`] has anything to do. If not, `waker` is woken when it may.
+    #[inline]
+    pub(super) fn has_news(&mut self, worker: &Worker, waker: &Waker) -> bool {
+        self.poll_turn(waker) || self.open.iter().any(|call| call.has_news(worker, waker))
+    }
+
+    #[inline]
+    fn poll_turn(&mut self, waker: &Waker) -> bool {
+        if let Turn::Waiting(wait) = &mut self.turn
+            && let Poll::Ready(turn) = wait.as_mut().poll(&mut Context::from_waker(waker))
+        {
+            self.turn = Turn::Granted(turn);
+        }
+        matches!(self.turn, Turn::Granted(_))
+    }
+
+    /// Reports the calls that have ended, and routes the attempts that follow. Returns whether there were any. `waker`
+    /// is woken for the others.
+    #[inline]
+    pub(super) fn take_replies(
+        &mut self,
+        worker: &Worker,
+        batch: &mut NodeDelivery,
+        waker: &Waker,
+    ) -> bool {
+        let mut has_progressed = self.poll_turn(waker);
+        if has_progressed {
+            batch.advance_all(
+                worker.now(),
+                &mut OwnerRouter::new(worker, self),
+                &mut worker.removals(),
+            );
+            if let Turn::Granted(turn) = mem::take(&mut self.turn) {
+                self.turn = Turn::InUse(turn);
+            }
+        }
+        let mut at = 0;
+        while let Some(call) = self.open.get(at) {
+            if call.has_news(worker, waker) {
+                let call = self.open.swap_remove(at);
+                self.end_call(call, worker, batch);
+                has_progressed = true;
+            } else {
+                if matches!(call.flight, Flight::Disputed(_)) {
+                    batch.deadline_mut().check_by(worker.now().after_ms(retry_pause_ms(worker)));
+                }
+                at += 1;
+            }
+        }
+        if matches!(self.turn, Turn::InUse(_))
+            && self.open.iter().all(|call| call.target.only_reads)
+        {
+            self.turn = Turn::None;
+            // Writes that were postponed again have found the turn in use, and have to queue for another.
+            batch.advance_all(
+                worker.now(),
+                &mut OwnerRouter::new(worker, self),
+                &mut worker.removals(),
+            );
+            has_progressed = true;
+        }
+        has_progressed
+    }
+
+    #[inline]
+    fn end_call(&mut self, mut call: ExecuteCall, worker: &Worker, batch: &mut NodeDelivery) {
+        // An owner that answers in place of a silent one is not to blame.
+        if call.target.role != Role::HedgedRead || self.holdup.is_none() {
+            self.holdup = Some(call.holdup());
+        }
+        let outcome = match mem::replace(&mut call.flight, Flight::Unsent) {
+            Flight::Local(pending) => Ok(pending.into_replies(worker.rpc().peers())),
+            Flight::Remote(completion) => match completion.take(0) {
+                Some(CallOutcome::Replied(replies)) => Ok(*replies),
+                Some(CallOutcome::Unsent) => Err(AttemptOutcome::Refused),
+                _ => Err(AttemptOutcome::Lost),
+            },
+            Flight::Disputed(replies) => Ok(replies),
+            Flight::Loading(wait, room_bytes) => {
+                call.flight = call.execute(worker, batch, room_bytes, Some(&wait));
+                return self.open.push(call);
+            }
+            Flight::Unsent => Err(AttemptOutcome::Refused),
+        };
+        let outcome = match outcome {
+            Ok(replies) if leaves_out_live_owner(worker, &replies) => {
+                if worker.router().executes(call.target.node) {
+                    call.flight = Flight::Disputed(replies);
+                    return self.open.push(call);
+                }
+                // The owner that was left out has kept serving, and may lack these writes.
+                Err(AttemptOutcome::Lost)
+            }
+            outcome => outcome,
+        };
+        if let (Some(mut room), Ok(replies)) = (call.room.take(), &outcome) {
+            room.shrink_to(replies.value_bytes());
+            self.rooms.push(room);
+        }
+        for (position, &number) in call.numbers.iter().enumerate() {
+            if !batch.requests().is_answered(number) {
+                // A faulty node may have sent too few replies.
+                let reply = outcome.as_ref().map_err(|&outcome| outcome);
+                let reply =
+                    reply.and_then(|replies| replies.get(position).ok_or(AttemptOutcome::Lost));
+                end_attempt(worker, batch, number, call.target, reply);
+                let router = &mut OwnerRouter::new(worker, self);
+                batch.advance(number, worker.now(), router, &mut worker.removals());
+            }
+        }
+    }
+
+    /// Records that the deadline has ended the wait for the open calls. A node that has been silent for half of that
+    /// time is not just busy.
+    #[cold]
+    pub(super) fn record_timeout(&self, worker: &Worker, timeout_ms: u64) {
+        for call in self.open.iter().filter(|call| matches!(call.flight, Flight::Remote(_))) {
+            let halfway = worker.now() - Duration::from_millis(timeout_ms / 2);
+            worker.rpc().record_timeout(call.target.node, halfway);
+        }
+    }
+
+    /// Forgets the calls that nothing waits for any more.
+    #[inline]
+    pub(super) fn end(&mut self) {
+        if let Some(call) = self.open.iter().find(|call| call.target.role != Role::HedgedRead) {
+            self.holdup = Some(call.holdup());
+        }
+        self.open.clear();
+        self.turn = Turn::None;
+    }
+
+    #[inline]
+    pub(super) fn release_room(&mut self) {
+        self.rooms.clear();
+    }
+
+    pub(super) fn holdup(&self) -> Option<Holdup> {
+        self.holdup
+    }
+}
+
+impl ExecuteCall {
+    fn forward(&self, worker: &Worker, batch: &mut NodeDelivery, room_bytes: usize) -> Flight {
+        let now = worker.now();
+        let cluster_ms = worker.store().versions().version_time(now).unix_ms();
+        let mut tags = SmallVec::<[_; 2]>::with_capacity(self.numbers.len());
+        for &number in &self.numbers {
+            tags.push(begin_attempt(worker, batch, number, cluster_ms));
+            batch.request_with_state(number).1.was_forwarded = true;
+        }
+        let all = batch.requests();
+        let mut large_values = Vec::new();
+        let requests = self.numbers.iter().zip(tags).map(|(&number, tag)| {
+            let Request { key, op, wanted } = batch.request_to_send(number);
+            let state = batch.cleanup_before(number).is_none().then(|| all.state(number));
+            if state.is_some_and(|state| state.large_value.is_some()) {
+                large_values.extend(all.large_value(number).cloned());
+            }
+            let mirror = state.and_then(|state| Some(state.mirror.as_ref()?.request()));
+            ForwardedRequest { key: key.key, op, wanted, mirror, tag }
+        });
+        let time_left_ms = (batch.deadline().at().since(now).as_millis() as u64).min(CALL_MS);
+        let execute = Execute {
+            call: 0,
+            deadline_ms: cluster_ms + time_left_ms,
+            role: self.target.role,
+            clock_s: all.parsed_at().unix_s(),
+            room_bytes: room_bytes as u32,
+            requests: requests.collect(),
+        };
+        Flight::Remote(worker.forward(self.target.node, execute, &large_values))
+    }
+
+    #[inline]
+    fn begin_here(&self, worker: &Worker, batch: &mut NodeDelivery, room_bytes: usize) -> Flight {
+        let requests = self.numbers.iter().map(|&number| {
+            let is_relayed_again = |tag: WriteTag| !tag.attempt.is_first();
+            let is_repeated = batch.is_repeated_write(number)
+                || batch.requests().state(number).relayed.is_some_and(is_relayed_again);
+            (batch.request_to_send(number), is_repeated)
+        });
+        match FlashWait::begin(worker, requests, room_bytes) {
+            Some(wait) => Flight::Loading(wait, room_bytes),
+            None => self.execute(worker, batch, room_bytes, None),
+        }
+    }
+
+    fn execute(
+        &self,
+        worker: &Worker,
+        batch: &mut NodeDelivery,
+        room_bytes: usize,
+        loaded: Option<&FlashWait>,
+    ) -> Flight {
+        let now = worker.now();
+        // The disk may have taken longer than the client allows.
+        if now >= batch.deadline().at() {
+            return Flight::Local(ReplyBuilder::refuse(self.numbers.len()));
+        }
+        let mut replies = ReplyBuilder::new(worker, self.target.role, room_bytes, loaded);
+        let cluster_ms = worker.store().versions().version_time(now).unix_ms();
+        for &number in &self.numbers {
+            let tag = begin_attempt(worker, batch, number, cluster_ms);
+            let mut request = batch.request_to_send(number);
+            request.op = request.op.by_other_clock(batch.requests().parsed_at(), now);
+            let large_value = batch.requests().state(number).large_value.as_ref();
+            let shared = if batch.cleanup_before(number).is_none() { large_value } else { None };
+            replies.execute(&request, tag, shared);
+        }
+        Flight::Local(replies.finish())
+    }
+
+    /// Whether the call can go on. If not, `waker` is woken when it may, unless it is disputed.
+    #[inline]
+    fn has_news(&self, worker: &Worker, waker: &Waker) -> bool {
+        match &self.flight {
+            Flight::Unsent => false,
+            Flight::Remote(completion) => completion.is_over(waker),
+            Flight::Loading(wait, _) => wait.is_over(worker, waker),
+            Flight::Local(pending) => pending.is_over(waker),
+            Flight::Disputed(replies) => {
+                !leaves_out_live_owner(worker, replies)
+                    || !worker.router().executes(self.target.node)
+            }
+        }
+    }
+
+    #[inline]
+    fn holdup(&self) -> Holdup {
+        let replica = match &self.flight {
+            Flight::Local(pending) => pending.slowest_replica(),
+            _ => None,
+        };
+        let node = replica.unwrap_or(self.target.node);
+        Holdup { node, is_replica: replica.is_some(), request: self.numbers[0] }
+    }
+}
+
+/// The memory that a request has for the value in its reply or in its copies: zero if the length is unknown, and none
+/// if it needs no memory.
+#[inline]
+fn room_for_value(batch: &NodeDelivery, number: usize) -> Option<usize> {
+    let requests = batch.requests();
+    let reserved = if let ReplyRoom::Reserved(bytes) = requests.room(number) { bytes } else { 0 };
+    let bytes = reserved.max(requests.state(number).copy_bytes);
+    (bytes > 0 || requests.request(number).wanted.value != WantedValue::No).then_some(bytes)
+}
+
+#[inline]
+fn leaves_out_live_owner(worker: &Worker, replies: &Replies) -> bool {
+    replies.left_out().iter().any(|&owner| worker.router().executes(owner))
+}
+
+/// Counts an attempt, and returns its tag unless it only reads.
+#[inline]
+fn begin_attempt(
+    worker: &Worker,
+    batch: &mut NodeDelivery,
+    number: usize,
+    now_ms: u64,
+) -> Option<WriteTag> {
+    let relayed = batch.requests().state(number).relayed;
+    Some(match (batch.begin_attempt(number, now_ms)?, relayed) {
+        (Attempt::Read { .. }, _) => return None,
+        (Attempt::Cleanup(cleanup), _) => worker.removals().tag(cleanup),
+        (
+            Attempt::Retry { .. },
+            Some(WriteTag { id, attempt: WriteAttempt::Relayed { sent_ms } }),
+        ) => WriteTag { id, attempt: WriteAttempt::Retry { first_sent_ms: sent_ms } },
+        (_, Some(tag)) => tag,
+        (Attempt::First { write, sent_ms }, None) => {
+            WriteTag { id: WriteId(write), attempt: WriteAttempt::First { sent_ms } }
+        }
+        (Attempt::Retry { write, first_sent_ms }, None) => {
+            WriteTag { id: WriteId(write), attempt: WriteAttempt::Retry { first_sent_ms } }
+        }
+    })
+}
+
+/// Reports the reply to a request, or why there is none.
+#[inline]
+fn end_attempt(
+    worker: &Worker,
+    batch: &mut NodeDelivery,
+    number: usize,
+    target: CallTarget,
+    reply: Result<Reply<Value<'_>>, AttemptOutcome<'static>>,
+) {
+    let room = batch.requests().room(number);
+    let is_cleanup = batch.cleanup_before(number).is_some();
+    let (request, state) = batch.request_with_state(number);
+    let mut held_mirror = None;
+    let outcome = match reply {
+        Ok(reply @ (Reply::Done(response, value) | Reply::ForMirror(response, value, _))) => {
+            state.is_from_copy = target.role != Role::Primary;
+            if is_cleanup
+                || mirroring::learn(worker, &request, state, target.node, reply, &mut held_mirror)
+            {
+                let value = value.or(held_mirror.as_ref().map(|mirror| mirror.value()));
+                AttemptOutcome::Answer(RequestAnswer::Done(response, value))
+            } else {
+                AttemptOutcome::Refused
+            }
+        }
+        Ok(Reply::Failed(failure)) => AttemptOutcome::Answer(RequestAnswer::Failed(failure)),
+        Ok(Reply::Postponed { value_len }) => postpone(worker, &request, state, room, value_len),
+        Ok(Reply::Unreadable) => {
+            state.unreadable.push(target.node);
+            AttemptOutcome::Refused
+        }
+        Ok(Reply::Refused) => {
+            state.refused_by = (target.role == Role::Primary).then_some(target.node);
+            AttemptOutcome::Refused
+        }
+        Ok(Reply::Unconfirmed) => AttemptOutcome::Lost,
+        Err(outcome) => outcome,
+    };
+    if outcome == AttemptOutcome::Lost && !request.reads() {
+        // A retry gives up its mirror, because the item may have changed since.
+        mirroring::abandon(worker, &request, state);
+        worker.counters().writes_retried.add(1);
+    }
+    batch.end_attempt(number, target.node.0, outcome, worker.now(), &mut worker.removals());
+}
+
+/// What becomes of a request that was not executed, because there was no room for a value of this length.
+#[cold]
+fn postpone(
+    worker: &Worker,
+    request: &Request<'_>,
+    state: &mut RouteState,
+    room: ReplyRoom,
+    value_len: usize,
+) -> AttemptOutcome<'static> {
+    let has_room =
+        value_len == 0 || matches!(room, ReplyRoom::Reserved(bytes) if bytes >= value_len);
+    let answer = if request.wanted.is_exceeded_by(value_len) {
+        RequestAnswer::Postponed(value_len)
+    } else if request.wanted.value == WantedValue::No || has_room {
+        // It is the other node that lacks the room: for its copies, or on its link.
+        state.copy_bytes = if request.reads() { 0 } else { value_len };
+        return AttemptOutcome::Deferred;
+    } else if worker.rpc().reply_memory().could_hold(value_len) {
+        RequestAnswer::Postponed(value_len)
+    } else {
+        // Waiting for it would hold up all of this worker's other large values.
+        RequestAnswer::Failed(Failure::NoMemory)
+    };
+    AttemptOutcome::Answer(answer)
+}

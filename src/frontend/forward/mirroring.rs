@@ -1,0 +1,116 @@
+//! Keeps this node's mirrors in step with the replies that pass through it.
+//!
+//! A write may replace the mirror of its key. The primary then sends no invalidation, so each such write has to end up
+//! here, whatever becomes of it.
+
+use super::{NodeDelivery, RouteState};
+use bytes::Bytes;
+use ringcached_delivery::Value;
+use ringcached_protocol::item::{ItemFacts, Outcome, Request, Response};
+use ringcached_replication::{FetchedItem, Mirror, Worker};
+use ringcached_ring::NodeId;
+use ringcached_wire::Reply;
+use std::sync::Arc;
+
+/// Makes, renews or removes the mirror of a key after `source` has executed a request, or notes that it may be worth
+/// one.
+///
+/// A reply leaves the value out if the mirror has it, which is then put into `held`. Returns false if the mirror turns
+/// out to have another value, so that the read has to be repeated.
+#[inline]
+pub(super) fn learn(
+    worker: &Worker,
+    request: &Request<'_>,
+    state: &mut RouteState,
+    source: NodeId,
+    reply: Reply<Value<'_>>,
+    held: &mut Option<Arc<Mirror>>,
+) -> bool {
+    if !request.reads() {
+        end_write(worker, request, state, source, reply);
+        return true;
+    }
+    let mirrors = worker.mirrors();
+    match (reply, state.mirror.as_deref()) {
+        (Reply::ForMirror(response, None, terms), fetch)
+            if !fetch.is_some_and(|fetch| fetch.confirm(&response, terms)) =>
+        {
+            return false;
+        }
+        (Reply::ForMirror(response, value, terms), Some(fetch)) => {
+            *held = if value.is_none() { fetch.held().cloned() } else { None };
+            state.was_revalidated = held.is_some();
+            let value = value.or(held.as_ref().map(|mirror| mirror.value()));
+            if let Some((facts, value)) = may_be_mirrored(&response).zip(value) {
+                mirrors.keep(
+                    request.key,
+                    fetch,
+                    &FetchedItem { source, facts, terms, value },
+                    worker.store(),
+                );
+            } else {
+                mirrors.remove(request.key.hash);
+            }
+        }
+        (_, Some(_)) => mirrors.remove(request.key.hash),
+        (Reply::Done(response, Some(_)), None) if state.was_forwarded && worker.keeps_mirrors() => {
+            if let Some(facts) = may_be_mirrored(&response) {
+                mirrors.record_forwarded(
+                    request.key.hash,
+                    facts.cas,
+                    facts.value_len,
+                    worker.store(),
+                );
+            }
+        }
+        (_, None) => {}
+    }
+    true
+}
+
+#[inline]
+fn end_write(
+    worker: &Worker,
+    request: &Request<'_>,
+    state: &mut RouteState,
+    source: NodeId,
+    reply: Reply<Value<'_>>,
+) {
+    let Some(fetch) = state.mirror.take() else { return };
+    let large_value = state.large_value.clone().map(Bytes::from_owner);
+    let value = large_value.as_ref().map_or(Value::Small(request.op.value()), Value::Large);
+    let item = match reply {
+        Reply::ForMirror(Response { item: Some(facts), .. }, _, terms) => {
+            Some(FetchedItem { source, facts, terms, value })
+        }
+        _ => None,
+    };
+    worker.mirrors().end_write(request.key, &fetch, item.as_ref(), worker.store());
+}
+
+/// Gives up the mirror that a write was to replace, if it was sent and has not succeeded.
+#[inline]
+pub(super) fn abandon(worker: &Worker, request: &Request<'_>, state: &mut RouteState) {
+    if state.mirror.take().is_some() && state.was_forwarded {
+        worker.mirrors().abandon_write(request.key.hash, worker.clock().now());
+    }
+}
+
+/// Gives up the mirrors of the writes that have failed, before their client is told.
+#[inline]
+pub(super) fn abandon_all(worker: &Worker, batch: &mut NodeDelivery) {
+    for number in 0..batch.requests().len() {
+        if batch.requests().state(number).mirror.is_some() {
+            let (request, state) = batch.request_with_state(number);
+            if !request.reads() {
+                abandon(worker, &request, state);
+            }
+        }
+    }
+}
+
+/// The item of a response, unless it is being recached. Only its primary knows how that stands.
+fn may_be_mirrored(response: &Response) -> Option<ItemFacts> {
+    let is_plain = response.outcome == Outcome::Found { won: false, lost: false };
+    response.item.filter(|facts| is_plain && !facts.is_stale)
+}

@@ -1,0 +1,221 @@
+//! Chooses the owner that is asked. Unlike a proxy, a node knows the view and the leases.
+//!
+//! Only the primary may execute a write. A read goes there too, but every owner that serves has each acknowledged
+//! write of a key, or nothing for it. So when the primary is silent, refuses or cannot load the value, another owner
+//! is asked, and the first answer counts.
+
+use super::calls::{CallTarget, ExecuteCalls};
+use super::waiting::retry_pause_ms;
+use ringcached_calls::HEDGE_MS;
+use ringcached_delivery::{BatchPace, NextAttempt, PeerId, RequestAnswer, RequestRouter, Route};
+use ringcached_protocol::item::{Failure, Timestamp};
+use ringcached_replication::{MirrorFetch, Primary, Worker};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::SharedValue;
+use ringcached_wire::{Role, WriteTag};
+use smallvec::SmallVec;
+use std::time::Duration;
+
+/// What a node keeps with each request that it has not answered at once.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
+pub(crate) struct RouteState {
+    /// The value of a write, if the store can keep it without a copy.
+    pub(crate) large_value: Option<SharedValue>,
+    /// The tag that a proxy has given it.
+    pub(crate) relayed: Option<WriteTag>,
+    /// Set if the result is to be mirrored here.
+    pub(crate) mirror: Option<Box<MirrorFetch>>,
+    /// The owners whose disks cannot return the value. They are not asked again.
+    pub(super) unreadable: Vec<NodeId>,
+    /// The primary, if it has just refused a read. Its lease may have lapsed, but its copy is as good as any other.
+    pub(super) refused_by: Option<NodeId>,
+    /// The length of the copies for which the primary has had no room, if any.
+    pub(super) copy_bytes: usize,
+    was_routed: bool,
+    /// Whether another node has been asked.
+    pub(crate) was_forwarded: bool,
+    /// Whether an owner has answered from its copy, without being asked as the primary.
+    pub(crate) is_from_copy: bool,
+    /// Whether the value did not have to be sent, because this node has a mirror of it.
+    pub(crate) was_revalidated: bool,
+}
+
+/// Routes requests within one batch of the worker.
+pub(super) struct OwnerRouter<'a> {
+    worker: &'a Worker,
+    calls: &'a mut ExecuteCalls,
+}
+
+impl<'a> OwnerRouter<'a> {
+    #[inline]
+    pub(super) fn new(worker: &'a Worker, calls: &'a mut ExecuteCalls) -> Self {
+        Self { worker, calls }
+    }
+
+    #[inline]
+    fn route_write(
+        &mut self,
+        next: &NextAttempt<'_>,
+        primary: Primary,
+        state: &RouteState,
+    ) -> Route {
+        let router = self.worker.router();
+        let node = match primary {
+            Primary::Me => router.me(),
+            // If this node turns out to be fenced, the writes that have waited for it are too old to be sent.
+            Primary::Other(node) if !router.may_be_fenced(self.worker.now()) => node,
+            _ => return Route::NoNode,
+        };
+        if next.tried.contains(&node.0) {
+            return Route::NoNode;
+        }
+        if state.copy_bytes > 0 && !self.calls.has_turn(self.worker) {
+            return Route::Blocked;
+        }
+        self.calls.add(CallTarget { node, role: Role::Primary, only_reads: false }, next.number);
+        Route::Queued { peer: node.0, check_at: NEVER }
+    }
+
+    /// The owner to ask next, and in what role.
+    #[inline]
+    fn choose_reader(
+        &self,
+        next: &NextAttempt<'_>,
+        primary: Primary,
+        state: &mut RouteState,
+    ) -> Option<(NodeId, Role)> {
+        let worker = self.worker;
+        let hash = next.request.key.hash;
+        // `me` describes the primary's item, and only the primary invalidates mirrors.
+        let needs_primary = next.request.wanted.footprint
+            || state.mirror.as_ref().is_some_and(|fetch| fetch.request().wants_term);
+        if !state.was_routed
+            && !needs_primary
+            && let Some(replica) = worker.replica_in_zone(hash)
+        {
+            return Some((replica, Role::ReplicaRead));
+        }
+        let refused_by = state.refused_by.take();
+        let is_free = |node: &NodeId| {
+            !next.asked.contains(&node.0)
+                && !next.tried.contains(&node.0)
+                && !state.unreadable.contains(node)
+        };
+        let primary = match primary {
+            Primary::Me => Some(worker.router().me()),
+            Primary::Other(node) => Some(node),
+            Primary::NoneYet | Primary::OwnersDown => None,
+        };
+        let primary = primary.filter(is_free);
+        // There is no need to wait for a node that an earlier request has waited for in vain.
+        if let Some(node) = primary.filter(|&node| !worker.rpc().is_timing_out(node)) {
+            return Some((node, Role::Primary));
+        }
+        let other = self.other_owner(hash, |node| Some(node) == refused_by);
+        let other = other
+            .or_else(|| self.other_owner(hash, |node| is_free(&node) && Some(node) != primary));
+        other.map(|node| (node, Role::HedgedRead)).or(primary.map(|node| (node, Role::Primary)))
+    }
+
+    /// An owner that may answer in place of the primary. This node's own copy is best.
+    #[cold]
+    fn other_owner(&self, hash: KeyHash, is_free: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let router = self.worker.router();
+        let may_use_own = router.is_up_to_date(self.worker.now()) && router.may_read_copy(hash);
+        let owners = self.serving_owners(hash).into_iter().filter(|&node| is_free(node));
+        let usable = owners.filter(|&node| node != router.me() || may_use_own);
+        usable.min_by_key(|&node| (node != router.me(), self.worker.rpc().is_timing_out(node)))
+    }
+
+    fn serving_owners(&self, hash: KeyHash) -> SmallVec<[NodeId; 4]> {
+        self.worker.router().view(|view| {
+            let serving =
+                view.read_owners(hash).iter().filter(|&owner| view.roster().executes(owner));
+            serving.map(|owner| view.node(owner)).collect()
+        })
+    }
+
+    /// Why it would be pointless to wait for a request, if it would.
+    #[inline]
+    fn certain_failure(&self, next: &NextAttempt<'_>, primary: Primary) -> Option<Failure> {
+        let rpc = self.worker.rpc();
+        let reads = next.request.reads();
+        let silence = |node| {
+            if rpc.peers().is_unreachable(node) {
+                return Some(Failure::Unreachable);
+            }
+            (next.pace == BatchPace::Overdue && rpc.is_timing_out(node))
+                .then_some(Failure::TimedOut)
+        };
+        let refusal = if reads { None } else { self.worker.write_refusal() };
+        refusal.or_else(|| match primary {
+            Primary::OwnersDown => Some(Failure::OwnersDown),
+            Primary::Other(node) => {
+                let failure = silence(node)?;
+                let owners = self.serving_owners(next.request.key.hash);
+                let may_be_hedged =
+                    reads && owners.into_iter().any(|owner| silence(owner).is_none());
+                (!may_be_hedged).then_some(failure)
+            }
+            Primary::Me | Primary::NoneYet => None,
+        })
+    }
+}
+
+impl RequestRouter for OwnerRouter<'_> {
+    type State = RouteState;
+
+    #[inline]
+    fn route(&mut self, next: &NextAttempt<'_>, state: &mut RouteState) -> Route {
+        let worker = self.worker;
+        let hash = next.request.key.hash;
+        // The node that executes the request checks its right again, so the start of the batch is recent enough.
+        let primary = worker.router().primary_for_read(hash);
+        if next.asked.is_empty()
+            && let Some(failure) = self.certain_failure(next, primary)
+        {
+            return Route::Answer(RequestAnswer::Failed(failure));
+        }
+        if !next.request.reads() {
+            return self.route_write(next, primary, state);
+        }
+        let Some((node, role)) = self.choose_reader(next, primary, state) else {
+            let primary = worker.router().view(|view| view.primary(hash));
+            let is_lost = next.asked.is_empty()
+                && primary.is_some_and(|node| state.unreadable.contains(&node));
+            return if is_lost { Route::Answer(RequestAnswer::MISS) } else { Route::NoNode };
+        };
+        state.was_routed = true;
+        worker.counters().reads_hedged.add((role == Role::HedgedRead).into());
+        self.calls.add(CallTarget { node, role, only_reads: true }, next.number);
+        Route::Queued { peer: node.0, check_at: worker.now().after_ms(*HEDGE_MS.start()) }
+    }
+
+    /// A write is not hedged, because only its primary may execute it. Its call ends when that node is down.
+    fn wait_until(&mut self, peer: PeerId, reads: bool, sent: Timestamp) -> Option<Timestamp> {
+        let rpc = self.worker.rpc();
+        let node = NodeId(peer);
+        if !reads || node == self.worker.router().me() {
+            return Some(NEVER);
+        }
+        let now = self.worker.now();
+        let hedge_ms = rpc.hedge_after_ms(node);
+        if now < sent.after_ms(hedge_ms) {
+            return Some(sent.after_ms(hedge_ms));
+        }
+        if rpc.is_silent_for(node, hedge_ms, now) {
+            rpc.record_timeout(node, now - Duration::from_millis(hedge_ms));
+            return None;
+        }
+        // Under overload, thousands of batches wait for nodes that are merely busy. Checking each of them at a fixed
+        // interval would take the time that is needed to get them answered.
+        Some(now.after_ms(hedge_ms.max(now.since(sent).as_millis() as u64 / 2)))
+    }
+
+    fn pause_ms(&self) -> u64 {
+        retry_pause_ms(self.worker)
+    }
+}
+
+const NEVER: Timestamp = Timestamp::from_unix_ms(u64::MAX);

@@ -1,0 +1,59 @@
+//! Waits by the node's clock, so that the simulation needs no runtime.
+
+use super::BatchTerms;
+use ringcached_calls::Timer;
+use ringcached_cluster::ClusterView;
+use ringcached_delivery::{Deadline, DeadlineCheck};
+use ringcached_replication::Worker;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+/// Milliseconds between two attempts.
+const RETRY_PAUSE_MS: u64 = 5;
+
+/// The pause right after a ring change, which the other nodes learn of within a few milliseconds.
+const RING_CHANGE_PAUSE_MS: u64 = 1;
+
+/// The pause between two attempts, while the nodes do not agree on a primary.
+pub(super) fn retry_pause_ms(worker: &Worker) -> u64 {
+    let has_just_changed = worker.router().view(ClusterView::has_new_primaries);
+    if has_just_changed { RING_CHANGE_PAUSE_MS } else { RETRY_PAUSE_MS }
+}
+
+pub(super) async fn sleep_ms(worker: &Worker, ms: u64) {
+    let timer = Timer::new(worker.rpc().timers());
+    let end = worker.clock().now().after_ms(ms);
+    poll_fn(|context| {
+        timer.set(end, context.waker());
+        if worker.clock().now() >= end { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+}
+
+/// Does some work for a batch that is not a delivery. Returns none if its time is up first.
+pub(super) async fn until_deadline<T>(
+    worker: &Worker,
+    terms: BatchTerms,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let timer = Timer::new(worker.rpc().timers());
+    let mut deadline = Deadline::new(worker.clock().now(), terms.timeout_ms);
+    if let Some(limit) = terms.limit {
+        deadline.limit_to(limit);
+    }
+    let mut work = pin!(work);
+    poll_fn(|context| {
+        if let Poll::Ready(result) = work.as_mut().poll(context) {
+            return Poll::Ready(Some(result));
+        }
+        let now = worker.clock().now();
+        deadline.restart(worker.resumed_at(now));
+        if deadline.check(now) == DeadlineCheck::Expired {
+            return Poll::Ready(None);
+        }
+        timer.set(deadline.next_check(), context.waker());
+        Poll::Pending
+    })
+    .await
+}

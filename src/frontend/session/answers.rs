@@ -1,0 +1,100 @@
+//! Counts the answers to requests that have had to wait, and turns them into replies.
+
+use super::client::ClientContext;
+use crate::forward::RouteState;
+use ringcached_connections::Output;
+use ringcached_delivery::RequestAnswer;
+use ringcached_pipeline::{AnsweredRequest, render_response};
+use ringcached_protocol::item::{Failure, Get, Op, Response};
+use ringcached_protocol::memcache::ReplyFormat;
+use ringcached_replication::Dialect;
+
+#[inline]
+pub(super) fn write_answer(
+    client: ClientContext<'_>,
+    answered: &AnsweredRequest<'_, RouteState>,
+    out: &mut Output,
+) {
+    let AnsweredRequest { request, format, answer, .. } = answered;
+    let failure = match *answer {
+        RequestAnswer::Done(ref response, value) => {
+            count_route(client, answered, Some(response));
+            client.accounting().record(request, Dialect::of(format), response);
+            return render_response(request, format, response, value, out);
+        }
+        RequestAnswer::Postponed(value_len) => {
+            return format.render_postponed(value_len, out.bytes());
+        }
+        RequestAnswer::Failed(failure) => failure,
+        // Only the gate of a connection limits or denies requests.
+        RequestAnswer::Unanswered { .. }
+        | RequestAnswer::RateLimited
+        | RequestAnswer::Denied(_) => Failure::TimedOut,
+    };
+    write_failure(client, answered, failure, out);
+}
+
+/// The failure of a read becomes a miss, which every client can handle. With `--strict-quorum` it stays an error, if
+/// the format allows for one.
+#[cold]
+fn write_failure(
+    client: ClientContext<'_>,
+    answered: &AnsweredRequest<'_, RouteState>,
+    failure: Failure,
+    out: &mut Output,
+) {
+    let AnsweredRequest { request, format, .. } = answered;
+    // A proxy may get an answer from another node.
+    let is_miss = request.reads()
+        && !matches!(format, ReplyFormat::Mux(_))
+        && !client.worker().router().view(|view| view.settings().strict_quorum)
+        && failure != Failure::Unacknowledged;
+    if is_miss || format.can_only_miss() {
+        client.accounting().count_cause(failure);
+        client.counters().failures_as_misses.add(1);
+        return write_answer(
+            client,
+            &AnsweredRequest { answer: RequestAnswer::MISS, ..*answered },
+            out,
+        );
+    }
+    count_route(client, answered, None);
+    client.accounting().record_failure(request, Dialect::of(format), failure);
+    // A client that has only read need not wonder whether it has written.
+    let is_silence = failure == Failure::TimedOut && request.reads();
+    format.render_failure(if is_silence { Failure::Unreachable } else { failure }, out.bytes());
+}
+
+/// Counts where a request went, so that this node can tell its own hit ratio from that of its clients.
+#[inline]
+fn count_route(
+    client: ClientContext<'_>,
+    AnsweredRequest { request, format, state, .. }: &AnsweredRequest<'_, RouteState>,
+    response: Option<&Response>,
+) {
+    let counters = client.counters();
+    counters.reads_past_primary.add(state.is_from_copy.into());
+    counters.reads_revalidated.add(state.was_revalidated.into());
+    if !state.was_forwarded || Dialect::of(format) == Dialect::Internal {
+        return;
+    }
+    counters.requests_forwarded.add(1);
+    if let Some(response) = response
+        && matches!(request.op, Op::Get(_) | Op::Touch(_))
+        && !request.wanted.footprint
+    {
+        let is_read = matches!(request.op, Op::Get(Get { touch: None, .. }));
+        (if is_read { &counters.reads_forwarded } else { &counters.touches_forwarded }).add(1);
+        counters.hits_forwarded.add(response.found().is_some().into());
+    }
+}
+
+/// Fails a flush that has been applied and counted here.
+pub(super) fn write_unacknowledged(
+    client: ClientContext<'_>,
+    format: &ReplyFormat<'_>,
+    out: &mut Output,
+) {
+    client.accounting().count_cause(Failure::Unacknowledged);
+    format.render_failure(Failure::Unacknowledged, out.bytes());
+}
