@@ -228,7 +228,7 @@ impl Knowledge {
         self.rings().is_some_and(|rings| rings.is_on_read_ring(node))
     }
 
-    /// Whether this node stays an owner on these rings, but not of all slots that it owns now, or has
+    /// Whether this node was an owner when these rings began, but not of all slots that it owns now, or has
     /// loaded from its warm file.
     pub(crate) fn loses_slots_by(&self, next: &RingState) -> bool {
         let owned = |ring: &Ring| ClusterView::settled(ring).slots_of(self.me());

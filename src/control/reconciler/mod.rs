@@ -303,8 +303,11 @@ impl Reconciler {
             LifecycleInput::PhaseApplied { phase, is_owner: self.known.owns(me) },
             out,
         )?;
-        if has_leftovers {
-            self.known.own_mut().gossip_leftovers(true, out);
+        // A node that has been removed returns with all its former slots, and not only with those that it owns.
+        let has_leftovers =
+            self.known.owns(me) && (has_leftovers || self.known.info().has_leftovers);
+        if has_leftovers != self.known.info().has_leftovers {
+            self.known.own_mut().gossip_leftovers(has_leftovers, out);
         }
         self.publish(out)?;
 

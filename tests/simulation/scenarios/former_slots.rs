@@ -133,6 +133,8 @@ fn lost_in_heal(seed: u64, phase: RingPhase, after_ms: u64) -> usize {
     let heal_ms = world.now_ms() + after_ms;
     write_until(&mut world, 0, "the heal", |world| world.now_ms() >= heal_ms);
     world.heal();
+    // With a newcomer, the minority doesn't get all its former slots back.
+    world.add_node();
     write_until(&mut world, 0, "the return", World::is_settled);
     KEYS - ask_all(&mut world, |key| format!("mg {key}\r\n"))
 }
