@@ -4,7 +4,6 @@
 //! A call to this node is executed by the same [`ReplyBuilder`] as one that arrives from another.
 
 use super::router::{OwnerRouter, RouteState};
-use super::waiting::retry_pause_ms;
 use super::{NodeDelivery, mirroring};
 use ringcached_calls::{CallOutcome, Completion, Replies};
 use ringcached_connections::Reserved;
@@ -66,10 +65,6 @@ enum Flight {
     /// This node is going to execute the call after this wait, with this many bytes for its replies.
     Loading(Box<FlashWait>, usize),
     Local(PendingReplies),
-    /// The primary has left an owner out of these writes that this node still lets serve. Usually the news that the
-    /// owner is down is only moments away. But a primary that was cut off has declared healthy owners down, and one
-    /// of them may take over without the writes.
-    Disputed(Replies),
 }
 
 /// The batch's place among those whose writes were postponed for lack of [memory](ringcached_replication::CopyMemory).
@@ -169,9 +164,6 @@ impl ExecuteCalls {
                 self.end_call(call, worker, batch);
                 has_progressed = true;
             } else {
-                if matches!(call.flight, Flight::Disputed(_)) {
-                    batch.deadline_mut().check_by(worker.now().after_ms(retry_pause_ms(worker)));
-                }
                 at += 1;
             }
         }
@@ -203,24 +195,19 @@ impl ExecuteCalls {
                 Some(CallOutcome::Unsent) => Err(AttemptOutcome::Refused),
                 _ => Err(AttemptOutcome::Lost),
             },
-            Flight::Disputed(replies) => Ok(replies),
             Flight::Loading(wait, room_bytes) => {
                 call.flight = call.execute(worker, batch, room_bytes, Some(&wait));
                 return self.open.push(call);
             }
             Flight::Unsent => Err(AttemptOutcome::Refused),
         };
-        let outcome = match outcome {
-            Ok(replies) if leaves_out_live_owner(worker, &replies) => {
-                if worker.router().executes(call.target.node) {
-                    call.flight = Flight::Disputed(replies);
-                    return self.open.push(call);
-                }
-                // The owner that was left out has kept serving, and may lack these writes.
+        let outcome = outcome.and_then(|replies| {
+            if leaves_out_live_owner(worker, &replies) {
                 Err(AttemptOutcome::Lost)
+            } else {
+                Ok(replies)
             }
-            outcome => outcome,
-        };
+        });
         if let (Some(mut room), Ok(replies)) = (call.room.take(), &outcome) {
             room.shrink_to(replies.value_bytes());
             self.rooms.push(room);
@@ -322,12 +309,14 @@ impl ExecuteCall {
         loaded: Option<&FlashWait>,
     ) -> Flight {
         let now = worker.now();
+        let cluster_ms = worker.store().versions().version_time(now).unix_ms();
         // The disk may have taken longer than the client allows.
         if now >= batch.deadline().at() {
+            // A refusal takes one attempt back, which must not be an earlier one that is in doubt.
+            self.numbers.iter().for_each(|&number| _ = batch.begin_attempt(number, cluster_ms));
             return Flight::Local(ReplyBuilder::refuse(self.numbers.len()));
         }
         let mut replies = ReplyBuilder::new(worker, self.target.role, room_bytes, loaded);
-        let cluster_ms = worker.store().versions().version_time(now).unix_ms();
         for &number in &self.numbers {
             let tag = begin_attempt(worker, batch, number, cluster_ms);
             let mut request = batch.request_to_send(number);
@@ -339,7 +328,7 @@ impl ExecuteCall {
         Flight::Local(replies.finish())
     }
 
-    /// Whether the call can go on. If not, `waker` is woken when it may, unless it is disputed.
+    /// Whether the call can go on. If not, `waker` is woken when it may.
     #[inline]
     fn has_news(&self, worker: &Worker, waker: &Waker) -> bool {
         match &self.flight {
@@ -347,10 +336,6 @@ impl ExecuteCall {
             Flight::Remote(completion) => completion.is_over(waker),
             Flight::Loading(wait, _) => wait.is_over(worker, waker),
             Flight::Local(pending) => pending.is_over(waker),
-            Flight::Disputed(replies) => {
-                !leaves_out_live_owner(worker, replies)
-                    || !worker.router().executes(self.target.node)
-            }
         }
     }
 
@@ -375,6 +360,9 @@ fn room_for_value(batch: &NodeDelivery, number: usize) -> Option<usize> {
     (bytes > 0 || requests.request(number).wanted.value != WantedValue::No).then_some(bytes)
 }
 
+/// Whether the primary has written without an owner that this node lets serve. Usually one of the two is about to hear
+/// that the owner is down, or back. But a primary that was cut off has declared healthy owners down, and one of them
+/// may take over without the writes. So these are sent again until both agree.
 #[inline]
 fn leaves_out_live_owner(worker: &Worker, replies: &Replies) -> bool {
     replies.left_out().iter().any(|&owner| worker.router().executes(owner))
