@@ -23,10 +23,8 @@ pub trait RequestRouter {
     /// The pause before a request is tried again that no node has taken.
     fn pause_ms(&self) -> u64;
 
-    /// Whether no node is going to answer in time, so that a request had better fail than wait for a cleanup.
-    fn is_hopeless(&self) -> bool {
-        false
-    }
+    /// Whether a request had better fail than wait for a cleanup, because it would fail afterwards.
+    fn is_hopeless(&self) -> bool;
 
     /// Counts a read that has missed because its key has yet to be cleaned up.
     fn count_hidden_read(&mut self) {}

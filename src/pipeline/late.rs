@@ -15,7 +15,7 @@ pub struct LateWrites(RefusedWrites);
 enum RefusedWrites {
     #[default]
     None,
-    NextBatch,
+    Received,
     All,
 }
 
@@ -32,7 +32,7 @@ impl LateWrites {
     /// Records that the input which has arrived is past its deadline. The client is still there, so what it sends
     /// next is in time.
     pub fn record_expired_input(&mut self) {
-        self.0 = self.0.max(RefusedWrites::NextBatch);
+        self.0 = self.0.max(RefusedWrites::Received);
     }
 
     /// Records that the client has timed out and closed its connection.
@@ -47,10 +47,10 @@ impl LateWrites {
         self.0 != RefusedWrites::None
     }
 
-    /// Call it when the requests of a batch have been read.
+    /// Call it when the requests of a batch have been read. Input that is left has waited just as long.
     #[inline]
-    pub fn end_batch(&mut self) {
-        if self.0 == RefusedWrites::NextBatch {
+    pub fn end_batch(&mut self, has_input_left: bool) {
+        if self.0 == RefusedWrites::Received && !has_input_left {
             self.0 = RefusedWrites::None;
         }
     }
@@ -60,18 +60,19 @@ impl LateWrites {
 mod tests {
     use super::*;
 
-    /// Whether the writes of the next two batches are refused.
+    /// Whether the writes are refused that have arrived, and those that follow.
     fn refusals(length_ms: u64, has_hung_up: bool) -> [bool; 2] {
         let mut late = LateWrites::default();
         let pause = Pause { length: Duration::from_millis(length_ms), has_hung_up };
         late.record_pause(pause, Duration::from_millis(400));
+        late.end_batch(true);
         let first = late.are_refused();
-        late.end_batch();
+        late.end_batch(false);
         [first, late.are_refused()]
     }
 
     #[test]
-    fn a_long_pause_spoils_one_batch_and_a_timeout_all() {
+    fn a_long_pause_spoils_what_has_arrived_and_a_timeout_all() {
         assert_eq!(refusals(399, false), [false, false]);
         assert_eq!(refusals(400, false), [true, false]);
         assert_eq!(refusals(49, true), [false, false], "the client wants no reply");

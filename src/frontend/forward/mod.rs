@@ -31,7 +31,7 @@ pub(crate) use router::RouteState;
 use calls::ExecuteCalls;
 use ringcached_calls::Timer;
 use ringcached_connections::FORWARDED_COPIES;
-use ringcached_delivery::{BatchPace, BatchPurpose, Delivery, RequestSet};
+use ringcached_delivery::{BatchPace, BatchPurpose, DeadlineCheck, Delivery, RequestSet};
 use ringcached_pipeline::{BatchSender, RoomWait};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{BatchGuard, Worker};
@@ -156,6 +156,13 @@ impl Forwarding {
             if delivery.is_over() || now < delivery.deadline().next_check() {
                 break;
             }
+            if self.filling.is_some() {
+                if delivery.deadline_mut().check(now) == DeadlineCheck::Expired {
+                    self.has_timed_out = true;
+                    delivery.give_up(now, &mut worker.removals());
+                }
+                continue;
+            }
             let router = &mut OwnerRouter::new(worker, calls);
             if delivery.tick(now, router, &mut worker.removals()) {
                 self.has_timed_out = true;
@@ -212,7 +219,7 @@ impl BatchSender for Forwarding {
     /// Call it during a batch of the worker.
     #[inline]
     fn send(&mut self, requests: RequestSet<RouteState>) -> Poll<RequestSet<RouteState>> {
-        if self.worker.remotes().reads_through() {
+        if self.worker.remotes().reads_through() && self.worker.write_refusal().is_none() {
             self.filling = read_through::begin(&self.worker, &requests);
         }
         self.begin(requests);

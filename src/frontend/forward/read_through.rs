@@ -34,7 +34,9 @@ pub(super) fn begin(
     let mut keys = BTreeSet::new();
     for number in (0..requests.len()).filter(|&number| !requests.is_answered(number)) {
         let request = requests.request(number);
-        if depends_on_old_item(&request) && keys.insert(request.key.hash) {
+        // The old fleet's value of a key that is being cleaned up is outdated too.
+        let is_hidden = worker.removals().has_key(request.key.bytes());
+        if depends_on_old_item(&request) && !is_hidden && keys.insert(request.key.hash) {
             let op = Op::Get(Get { unseen: true, ..Get::default() });
             probes.push(
                 &Request { key: request.key, op, wanted: Wanted::NOTHING },

@@ -216,6 +216,11 @@ impl RequestRouter for OwnerRouter<'_> {
     fn pause_ms(&self) -> u64 {
         retry_pause_ms(self.worker)
     }
+
+    /// The refusal of a late write only lasts for this batch of the worker, so it must not wait for a later one.
+    fn is_hopeless(&self) -> bool {
+        self.worker.write_refusal().is_some()
+    }
 }
 
 const NEVER: Timestamp = Timestamp::from_unix_ms(u64::MAX);

@@ -241,7 +241,9 @@ impl<'a> RequestBatch<'a> {
     /// Records that a proxy has sent the batch, and wants none of it executed after this time.
     #[inline]
     pub(super) fn relay_until(&mut self, limit: Timestamp) {
-        self.relayed_until = Some(self.relayed_until.map_or(limit, |known| known.min(limit)));
+        // The requests that have been answered at once may be those of other clients.
+        let known = if self.has_deferred() { self.relayed_until } else { None };
+        self.relayed_until = Some(known.map_or(limit, |known| known.min(limit)));
     }
 
     /// Whether a request finds nothing here, and might find something in the old fleet.

@@ -24,6 +24,7 @@ use detached::DetachedSession;
 use mux::{MuxClient, MuxSession};
 use ringcached_connections::{
     ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause, Pressure, Progress,
+    SocketState,
 };
 use ringcached_delivery::BatchPace;
 use ringcached_pipeline::{LateWrites, RequestReader};
@@ -135,6 +136,16 @@ impl ConnectionHandler for Session {
         self.input.late.record_pause(pause, deadline);
     }
 
+    /// A client that has given up on a slow batch may have written newer values on another connection, so the
+    /// writes that it has pipelined behind that batch must not be executed.
+    #[inline]
+    fn inspect_socket(&mut self, look: impl FnOnce() -> SocketState) {
+        let Some(waiting) = &self.input.waiting else { return };
+        if waiting.was_slow(self.thread.worker.clock().now()) && look().has_hung_up {
+            self.input.late.record_hang_up();
+        }
+    }
+
     #[inline]
     fn watches_for_hang_up(&self) -> bool {
         self.input.waiting.as_ref().is_some_and(|waiting| waiting.has_awaited_write())
@@ -184,7 +195,9 @@ impl ConnectionHandler for Session {
                 state.reader.read_batch(input, sink)
             };
             let then = state.end_batch(batch, timer, requests, next, out);
-            state.is_overdue &= next == Next::Write && used < input.len();
+            let has_input_left = next == Next::Write && used < input.len();
+            state.is_overdue &= has_input_left;
+            state.late.end_batch(has_input_left);
             Progress { used, next: then }
         };
         if state.waiting.is_some() {
@@ -224,6 +237,7 @@ impl ConnectionHandler for Session {
         let sink = &mut NodeSink::new(&mut batch, out, &mut state.unfinished);
         state.reader.read_large_value(&head, body, sink);
         let next = state.end_batch(batch, timer, &head, Next::Read, out);
+        state.late.end_batch(false);
         client.counters().bytes_written.add(out.len().saturating_sub(before) as u64);
         Progress { used: 0, next }
     }
@@ -321,10 +335,9 @@ impl InputState {
     }
 
     #[inline]
-    fn refuse_late_writes(&mut self, batch: &mut RequestBatch<'_>) {
+    fn refuse_late_writes(&self, batch: &mut RequestBatch<'_>) {
         if self.late.are_refused() {
             batch.refuse_writes();
-            self.late.end_batch();
         }
     }
 

@@ -224,7 +224,7 @@ fn a_write_that_has_waited_too_long_for_memory_only_removes_its_key() {
     ] {
         let mut scene = Scene::new(&[ME]);
         let length = std::time::Duration::from_millis(ms);
-        scene.session.input_was_paused(ringcached_connections::Pause { length, has_hung_up });
+        scene.session.input_was_paused(Pause { length, has_hung_up });
         let answers =
             ["ms k 0\r\n\r\nmg k\r\n", "ms other 0\r\n\r\n"].map(|input| scene.exchange(input));
         assert_eq!(answers, replies, "{ms} ms, {has_hung_up}");
@@ -270,6 +270,38 @@ fn while_the_client_of_a_set_has_hung_up_later_writes_of_its_key_wait() {
     let _first = std::mem::replace(&mut scene.session, Session::new(&thread, None));
     assert_eq!(scene.send(&set).0, Next::Wait);
     assert!(link.take_outgoing().is_empty(), "the second set may overtake the first");
+}
+
+#[test]
+fn a_late_write_is_refused_instead_of_waiting_for_an_earlier_one() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let _link = scene.link();
+    let set = format!("set {} 0 0 1\r\n1\r\n", scene.key_of(Primary::Other(OTHER)));
+    scene.send(&set);
+    scene.session.client_hung_up(false);
+
+    let thread = Rc::clone(&scene.session.thread);
+    let _first = std::mem::replace(&mut scene.session, Session::new(&thread, None));
+    scene.session.input_was_paused(Pause { length: Duration::from_secs(60), has_hung_up: true });
+    let (next, reply) = scene.send(&set);
+    assert!(next == Next::Read && reply.starts_with("SERVER_ERROR"), "{next:?} {reply}");
+}
+
+#[test]
+fn writes_behind_a_slow_batch_are_refused_if_their_client_has_hung_up() {
+    for (has_hung_up, expected) in [(false, Next::Wait), (true, Next::Read)] {
+        let mut scene = Scene::new(&[ME, OTHER]);
+        let _link = scene.link();
+        let [slow, own] = [Primary::Other(OTHER), Primary::Me].map(|node| scene.key_of(node));
+        scene.send(&format!("delete {slow}\r\n"));
+        while !scene.session.has_pending_output(Waker::noop()) {
+            scene.clock_ms.fetch_add(5, Ordering::Relaxed);
+            tick(&scene.parts, scene.parts.clock.now());
+        }
+        scene.session.inspect_socket(|| SocketState { has_input: true, has_hung_up });
+        assert_eq!(scene.send("").1, TIMED_OUT);
+        assert_eq!(scene.send(&format!("ms {own} 0\r\n\r\n")).0, expected, "{has_hung_up}");
+    }
 }
 
 #[test]
@@ -333,6 +365,8 @@ fn a_write_is_not_acknowledged_without_an_owner_that_this_node_lets_serve() {
         let mut scene = Scene::new(&[ME, OTHER]);
         scene.forward(|key| format!("delete {key}\r\n"), deleted, &[left_out]);
         assert_eq!(scene.finish(), expected);
+        // The owner may have come back since, which only another attempt would show.
+        assert_eq!(scene.parts.telemetry.stats.sums().writes_retried > 0, left_out == ME);
     }
 }
 

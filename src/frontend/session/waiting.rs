@@ -6,6 +6,7 @@ use super::timing::WaitTimer;
 use crate::forward::{BatchTerms, Forwarding, RouteState};
 use ringcached_connections::{Next, Output};
 use ringcached_pipeline::{HeldBatch, RepliesWritten};
+use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use std::cell::RefCell;
 use std::fmt;
@@ -148,6 +149,12 @@ impl WaitingBatch {
     #[inline]
     pub(super) fn has_awaited_write(&self) -> bool {
         self.requests.has_writes() && self.requests.is_sent() && !self.has_hung_up
+    }
+
+    /// Whether the answers have taken so long that the client may have timed out.
+    #[inline]
+    pub(super) fn was_slow(&self, now: Timestamp) -> bool {
+        !self.requests.is_sent() && now >= self.requests.now() + CLIENT_TIMEOUT_MIN
     }
 
     /// Tells that the client has closed its side of the connection.

@@ -151,7 +151,7 @@ impl ProxySession {
         let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
         let mut sender = ProxySender::new(&self.thread, pace);
         batch.send(&mut sender);
-        self.late.end_batch();
+        self.late.end_batch(next == Next::Write);
         self.awaited = AwaitedReply::Batch(batch, sender, next);
         used
     }
