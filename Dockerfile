@@ -21,7 +21,7 @@ ENTRYPOINT ["/ringcached"]
 FROM base AS packaged
 COPY LICENSE-* ringcache[d] /
 
-FROM docker.io/library/rust:1-slim-bookworm AS build
+FROM docker.io/library/rust:1.100-slim-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --release --locked --package ringcached --config bin/deploy/static.toml --target "$(rustc --print host-tuple)" \

@@ -9,6 +9,7 @@
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, ServerConfig, TokioRuntime};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
+use ringcached_credentials::crypto_provider;
 use rustix::time::{ClockId, clock_gettime};
 use socket2::{Domain, Socket, Type};
 use std::error::Error;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, RootCertStore};
@@ -265,7 +265,7 @@ async fn receive(transport: Transport) -> Result<(), Failed> {
     let CertifiedKey { cert, signing_key } = generate_simple_self_signed([NAME.to_owned()])?;
     let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
     let certificate = cert.der().clone();
-    let server = rustls::ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let server = rustls::ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .with_no_client_auth()
         .with_single_cert(vec![certificate.clone()], key.into())?;
@@ -305,7 +305,7 @@ fn endpoint(server: Option<ServerConfig>) -> Result<Endpoint, Failed> {
 fn client(trusted: CertificateDer<'_>) -> Result<rustls::ClientConfig, Failed> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.into_owned())?;
-    let client = rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let client = rustls::ClientConfig::builder_with_provider(crypto_provider());
     Ok(client
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)

@@ -133,7 +133,7 @@ impl Trial {
 /// The nodes of the next ring, if the first running witness is the coordinator.
 fn live_nodes(world: &ScaleWorld) -> Vec<Node> {
     let witnesses = world.witnesses();
-    witnesses.first().map(|(own, members)| ring_nodes(own, members)).unwrap_or_default()
+    witnesses.first().map_or_default(|(own, members)| ring_nodes(own, members))
 }
 
 /// Time from the end of the event until nearly all of its changes were known.

@@ -82,7 +82,7 @@ fn drain_status(status: StatusCode, state: &AdminState) -> Response {
     if state.status.drain_outcome().is_some() {
         state.drain_report.send_replace(DrainReport::Delivered);
     }
-    let moves = state.status.transfers().map(Transfers::progress).unwrap_or_default();
+    let moves = state.status.transfers().map_or_default(Transfers::progress);
     let slots: f64 = moves.iter().map(|progress| f64::from(progress.slots)).sum();
     let done = moves.iter().map(|progress| f64::from(progress.slots) * progress.share_done);
     let share_done = (slots > 0.0).then(|| done.sum::<f64>() / slots);

@@ -52,7 +52,7 @@ pub struct Completion<T = CallOutcome> {
 
 #[derive(Debug)]
 struct CompletionState<T> {
-    call_states: SmallVec<[CallState<T>; 2]>,
+    call_states: SmallVec<CallState<T>, 2>,
     waker: Option<Waker>,
     last_ended: Option<u16>,
 }

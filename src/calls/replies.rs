@@ -14,7 +14,7 @@ use std::ops::Range;
 /// large ones are shared with the store or with the frame that they arrived in.
 #[derive(Clone, Debug, Default)]
 pub struct Replies {
-    list: SmallVec<[Reply<KeptValue>; 1]>,
+    list: SmallVec<Reply<KeptValue>, 1>,
     small_values: Vec<u8>,
     value_bytes: usize,
     /// The owners that lack the writes, because the node that executed them considers them down.

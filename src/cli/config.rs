@@ -107,7 +107,7 @@ fn example(command: &Command) -> String {
             .to_owned();
     for (arg, name) in options::configurable(command).filter(|(arg, _)| !is_inert(arg)) {
         text.push('\n');
-        let description = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let description = arg.get_help().map_or_default(ToString::to_string);
         for line in help::wrap(&description, COMMENT_WIDTH) {
             let _ = writeln!(text, "# {line}");
         }

@@ -205,7 +205,7 @@ impl Membership {
     /// peer knows which announce it answers.
     #[must_use]
     pub fn info_version(&self, node: NodeId) -> InfoVersion {
-        self.members.current_info(node).map(InfoVersion::of).unwrap_or_default()
+        self.members.current_info(node).map_or_default(InfoVersion::of)
     }
 
     /// The generation of the latest info of each of these nodes.

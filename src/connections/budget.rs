@@ -147,7 +147,7 @@ impl Budget {
     fn withdraw(&self, bytes: usize, floor: isize) -> Result<(), OverBudget> {
         let bytes = bytes as isize;
         let subtract = |pool: isize| (pool - bytes >= floor).then_some(pool - bytes);
-        let taken = self.pool.fetch_update(Relaxed, Relaxed, subtract);
+        let taken = self.pool.try_update(Relaxed, Relaxed, subtract);
         taken.map(drop).map_err(|_| OverBudget)
     }
 
@@ -276,7 +276,7 @@ impl Credit {
     fn take(&self, bytes: usize, floor: isize) -> Result<(), OverBudget> {
         let CreditLine { budget, account } = &*self.0;
         let is_covered = budget.pool.load(Relaxed) >= floor
-            && account.idle.fetch_update(Relaxed, Relaxed, |idle| idle.checked_sub(bytes)).is_ok();
+            && account.idle.try_update(Relaxed, Relaxed, |idle| idle.checked_sub(bytes)).is_ok();
         if !is_covered {
             budget.lend(account, bytes, floor)?;
         }

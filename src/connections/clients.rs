@@ -10,7 +10,6 @@ use super::registry::ConnectionRegistry;
 use super::stop::{Stop, Stopper};
 use super::timeouts::ClientTimeouts;
 use super::worker::{self, WorkerConfig};
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -44,7 +43,7 @@ pub struct ClientsConfig {
 pub struct Clients {
     threads: Vec<JoinHandle<io::Result<()>>>,
     /// Closed when no worker has a connection left.
-    connections_ended: Receiver<Infallible>,
+    connections_ended: Receiver<!>,
     stopper: Stopper,
 }
 

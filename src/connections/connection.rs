@@ -356,7 +356,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             return Poll::Pending;
         }
         let buffers = self.buffers_mut();
-        buffers.paused_for = buffers.paused_at.take().map(|at| at.elapsed()).unwrap_or_default();
+        buffers.paused_for = buffers.paused_at.take().map_or_default(|at| at.elapsed());
         self.step = if self.body().is_some() { ConnectionStep::Body } else { ConnectionStep::Read };
         self.finish_batch();
         Poll::Ready(BatchOutcome::Done)

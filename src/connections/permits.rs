@@ -73,7 +73,7 @@ impl Permits {
 
     fn take(&self, pool: PermitPool) -> bool {
         let more = |taken| (taken < self.limits[pool as usize]).then_some(taken + 1);
-        self.taken[pool as usize].fetch_update(Relaxed, Relaxed, more).is_ok()
+        self.taken[pool as usize].try_update(Relaxed, Relaxed, more).is_ok()
     }
 
     fn count_refusal(&self) {

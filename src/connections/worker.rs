@@ -14,7 +14,6 @@ use super::stream::ClientStream;
 use super::timeouts::ClientTimeouts;
 use super::worker_state::{ConnectionSlot, WorkerState};
 use super::{ConnectionHandler, HandlerFactory};
-use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -50,7 +49,7 @@ pub(super) struct WorkerConfig {
     pub(super) shuffle_period: Option<Duration>,
     pub(super) stop: StopListener,
     /// Dropped when the worker has no connection left.
-    pub(super) connections_guard: Sender<Infallible>,
+    pub(super) connections_guard: Sender<!>,
 }
 
 /// Runs a worker until the node stops.

@@ -10,10 +10,12 @@
 
 mod keyring;
 mod pinned;
+mod provider;
 mod secret;
 mod tls;
 
 pub use keyring::{Keyring, KeyringText, SecretError};
+pub use provider::crypto_provider;
 pub use secret::{SECRETS_FILE_BYTES_MAX, Secret, is_public};
 pub use tls::{
     ClientCertificates, ClientFiles, Tls, TlsError, TlsFiles, TlsVersion, certificate_names,

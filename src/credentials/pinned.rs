@@ -1,11 +1,11 @@
 //! Certificate pinning, by which a command on a node's machine trusts that node's own certificate.
 
+use crate::crypto_provider;
 use std::sync::Arc;
 use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
@@ -22,7 +22,7 @@ impl PinnedVerifier {
         pinned: CertificateDer<'static>,
         roots: Arc<RootCertStore>,
     ) -> Result<Self, VerifierBuilderError> {
-        let usual = WebPkiServerVerifier::builder_with_provider(roots, default_provider().into());
+        let usual = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider());
         Ok(Self { pinned, usual: usual.build()? })
     }
 }

@@ -1,6 +1,7 @@
 //! TLS for clients: the certificates of the node, the check of client certificates, and the TLS
 //! configuration of this program's own commands.
 
+use crate::crypto_provider;
 use crate::pinned::PinnedVerifier;
 use crate::secret::SECRETS_FILE_BYTES_MAX;
 use std::fmt;
@@ -10,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -30,7 +30,7 @@ const UNSUPPORTED_KEY: &str = "unsupported private key: use RSA, P-256, P-384 or
     need a new certificate";
 
 /// How long before its certificate expires a node warns.
-const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 24 * 3600);
+const EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 
 /// The paths of the certificates, with the requirements for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,7 +228,7 @@ fn server_config(
         TlsVersion::V1_2 => &[&TLS13, &TLS12][..],
         TlsVersion::V1_3 => &[&TLS13][..],
     };
-    let builder = ServerConfig::builder_with_provider(default_provider().into());
+    let builder = ServerConfig::builder_with_provider(crypto_provider());
     let builder = builder.with_protocol_versions(versions)?.with_client_cert_verifier(clients);
     Ok(builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(own)))))
 }
@@ -238,7 +238,7 @@ fn server_config(
 fn own_certificates(files: &TlsFiles) -> Result<CertifiedKey, TlsError> {
     let path = files.key.as_ref().unwrap_or(&files.chain);
     let chain = certificates(&files.chain)?;
-    let key = default_provider().key_provider.load_private_key(private_key(path)?);
+    let key = crypto_provider().key_provider.load_private_key(private_key(path)?);
     let key = key.map_err(|_| file_error(path, &UNSUPPORTED_KEY))?;
     // A certificate contains the encoded public key unchanged.
     let public = key.public_key();
@@ -272,7 +272,7 @@ fn client_verifier(
     clients: ClientCertificates,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let roots = Arc::clone(roots);
-    let provider = default_provider().into();
+    let provider = crypto_provider();
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
     match clients {
         ClientCertificates::Ignored => Ok(WebPkiClientVerifier::no_client_auth()),
@@ -323,7 +323,7 @@ impl ClientFiles {
     }
 
     fn config(&self, roots: Arc<RootCertStore>) -> Result<ClientConfig, TlsError> {
-        let builder = ClientConfig::builder_with_provider(default_provider().into());
+        let builder = ClientConfig::builder_with_provider(crypto_provider());
         let builder =
             builder.with_safe_default_protocol_versions().map_err(|error| refused(&error))?;
         let builder = builder.with_root_certificates(roots);

@@ -65,7 +65,7 @@ impl Cleaner {
         }
         let last =
             (requests.len() == CLEANUPS_PER_BATCH).then(|| requests.request(requests.len() - 1));
-        self.reached = last.map(|request| request.key.bytes().into()).unwrap_or_default();
+        self.reached = last.map_or_default(|request| request.key.bytes().into());
         (!requests.is_empty()).then_some(requests)
     }
 

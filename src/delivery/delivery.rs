@@ -109,8 +109,8 @@ pub enum AttemptOutcome<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct RequestProgress {
     write: u64,
-    asked: SmallVec<[PeerId; 2]>,
-    tried: SmallVec<[PeerId; 2]>,
+    asked: SmallVec<PeerId, 2>,
+    tried: SmallVec<PeerId, 2>,
     /// When the last attempt was routed, and the earliest time for the next.
     routed_at: Timestamp,
     retry_at: Timestamp,
@@ -387,7 +387,7 @@ impl<S> Delivery<S> {
             return;
         }
         let (request, progress, _) = self.requests.parts_mut(number);
-        progress.asked.retain(|&mut asked| asked != peer);
+        progress.asked.retain(|&asked| asked != peer);
         let earlier_sends = progress.sends.saturating_sub(progress.cleanup.is_none().into());
         match outcome {
             AttemptOutcome::Answer(answer @ RequestAnswer::Done(..)) if !request.reads() => {

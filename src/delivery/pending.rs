@@ -18,7 +18,7 @@ const FLUSHES_MAX: usize = 64;
 /// Cleanups by key, and flushes. A key has at most one removal, and an undo for each lock that it may hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingList {
-    keys: BTreeMap<Box<[u8]>, SmallVec<[KeyCleanup; 1]>>,
+    keys: BTreeMap<Box<[u8]>, SmallVec<KeyCleanup, 1>>,
     flushes: Vec<PendingFlush>,
     bytes: usize,
     bytes_max: usize,

@@ -130,7 +130,7 @@ impl ReadQueue {
     pub(crate) fn admit(&self, extent: Extent, seed: u64, tick: u64) -> Option<PendingRead> {
         let add =
             |held: usize| (held < READ_BYTES_MAX).then(|| held + extent.len.max(READ_BYTES_MIN));
-        self.held_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.held_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(PendingRead(Arc::new(ReadJob {
             extent,
             seed,

@@ -29,7 +29,7 @@ pub struct GossipConfig {
 
 /// Down members are contacted for a day, so that a network partition that lasts overnight heals by
 /// itself.
-const DOWN_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
+const DOWN_KEPT: Duration = Duration::from_hours(24);
 
 /// The number of members that are asked to probe, and that changes are sent to. It is not
 /// configurable.

@@ -64,7 +64,7 @@ impl Namespace {
 
     /// Says what differs from the namespace that had this name before, if anything does.
     pub(crate) fn changes_since(&self, earlier: Option<&Self>) -> Option<String> {
-        let before = earlier.map(Self::settings).unwrap_or_default();
+        let before = earlier.map_or_default(Self::settings);
         let changed =
             self.settings().into_iter().zip(before).filter(|((_, new), (_, old))| new != old);
         let phrase = |((name, new), (_, old)): ((_, Option<String>), (_, Option<String>))| match new

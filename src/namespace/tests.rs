@@ -120,7 +120,7 @@ proptest! {
         let table = NamespaceTable::from(list);
         for key in keys.iter().chain(&prefixes) {
             let found = table.iter().find(|(_, namespace)| namespace.prefix().is_some_and(|prefix| key.starts_with(prefix)));
-            prop_assert_eq!(table.of_key(key.as_bytes()), found.map(|(id, _)| id).unwrap_or_default());
+            prop_assert_eq!(table.of_key(key.as_bytes()), found.map_or_default(|(id, _)| id));
         }
     }
 }

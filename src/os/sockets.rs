@@ -34,12 +34,12 @@ pub fn send_datagrams(
         use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, SocketAddrAny, sendmmsg};
         use smallvec::SmallVec;
 
-        let mut parts = SmallVec::<[_; DATAGRAMS_MAX]>::new();
+        let mut parts = SmallVec::<_, DATAGRAMS_MAX>::new();
         for (to, range) in datagrams {
             let contents = [io::IoSlice::new(&bytes[range.clone()])];
             parts.push((SocketAddrAny::from(*to), contents, SendAncillaryBuffer::default()));
         }
-        let mut headers = SmallVec::<[_; DATAGRAMS_MAX]>::new();
+        let mut headers = SmallVec::<_, DATAGRAMS_MAX>::new();
         for (to, contents, control) in &mut parts {
             headers.push(MMsgHdr::new_with_addr(to, contents, control));
         }

@@ -85,7 +85,7 @@ pub(crate) fn add_many<S: RequestSink>(
     let format = ValueFormat { is_one_of_many: true, ..value_format(sink, read) };
     let touch = read.touch_at(sink.now());
     let mut left = keys.rest().len();
-    let mut chunk = SmallVec::<[_; INLINE_KEYS]>::new();
+    let mut chunk = SmallVec::<_, INLINE_KEYS>::new();
     loop {
         chunk.clear();
         while chunk.len() < S::LOOKAHEAD

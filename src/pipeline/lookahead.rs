@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 #[derive(Default)]
 pub(crate) struct Lookahead<'a> {
     /// Room for all of them would take 6 KiB, which the compiler copies for each batch.
-    requests: SmallVec<[ItemRequest<'a>; 1]>,
+    requests: SmallVec<ItemRequest<'a>, 1>,
     taken: usize,
     /// The length of the input at which parsing stopped at some other command.
     other_at: Option<usize>,

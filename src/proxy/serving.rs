@@ -186,7 +186,7 @@ impl Proxy {
     }
 
     pub(crate) fn connections(&self) -> ConnectionStats {
-        self.0.registry.locked().as_ref().map(|registry| registry.stats()).unwrap_or_default()
+        self.0.registry.locked().as_ref().map_or_default(|registry| registry.stats())
     }
 }
 

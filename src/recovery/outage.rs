@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// How long a node that may be cut off expects the others back. Without its journals, it would empty
 /// their cache.
-pub(crate) const CUT_OFF_RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const CUT_OFF_RETENTION: Duration = Duration::from_hours(24);
 
 /// The time in which this node may be cut off. It outlasts the ring on which it began, because either
 /// side soon removes the nodes of the other.

@@ -196,9 +196,7 @@ impl RemoteOutbox {
 
     /// See [`Backlog::batch_after`].
     pub(crate) fn batch_after(&self, target: u64, sent: u64, keys_max: usize) -> Vec<Invalidation> {
-        self.queue(target)
-            .map(|queue| queue.backlog.batch_after(sent, keys_max))
-            .unwrap_or_default()
+        self.queue(target).map_or_default(|queue| queue.backlog.batch_after(sent, keys_max))
     }
 
     /// Records that a target has executed a batch, and all before it.
@@ -336,7 +334,7 @@ impl RemoteOutbox {
 
     /// Moves the entries that this node has kept for another one into its own queues.
     fn adopt(&mut self, node: NodeId) {
-        let entries = self.peers.get_mut(&node).map(PeerOutbox::take_standby).unwrap_or_default();
+        let entries = self.peers.get_mut(&node).map_or_default(PeerOutbox::take_standby);
         for (target, entry) in entries {
             self.enqueue_adopted(target, entry);
         }

@@ -385,7 +385,7 @@ impl Remotes {
     /// Reserves memory for values that were looked up, if there is enough.
     pub fn reserve_lookup_memory(&self, bytes: usize) -> Option<LookupMemory<'_>> {
         let add = |used: usize| used.checked_add(bytes).filter(|&sum| sum <= LOOKUP_BYTES_MAX);
-        self.lookup_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        self.lookup_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(LookupMemory { used: &self.lookup_bytes, bytes })
     }
 }

@@ -30,7 +30,7 @@ impl ClusterReport {
 /// The namespaces that the oldest node follows, with the figures of all.
 fn namespaces(mut nodes: Vec<&NodeReport>) -> Vec<NamespaceReport> {
     nodes.sort_by_key(|node| node.uptime_s);
-    let mut sums = nodes.pop().map(|node| node.namespaces.clone()).unwrap_or_default();
+    let mut sums = nodes.pop().map_or_default(|node| node.namespaces.clone());
     for namespace in nodes.iter().flat_map(|node| &node.namespaces) {
         if let Some(sum) = sums.iter_mut().find(|sum| sum.name == namespace.name) {
             sum.add(namespace);

@@ -55,7 +55,6 @@ impl<M> Ring<M> {
     ///
     /// # Panics
     /// Panics if the ring has no such slot.
-    #[must_use]
     pub fn slot_owners(&self, slot: u32) -> impl ExactSizeIterator<Item = &M> + Clone {
         self.table.cells.at(slot as usize).iter().map(|owner| &self.members[usize::from(owner)])
     }

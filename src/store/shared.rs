@@ -331,7 +331,7 @@ impl StoreShared {
     /// Grants a stripe's clock its next version counts. The first is at least `least`.
     pub(crate) fn grant_counts(&self, least: u64) -> u64 {
         let more = |free: u64| Some(free.max(least) + COUNTS_GRANTED);
-        let before = self.free_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let before = self.free_count.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
         // The closure always returns a value, so the update never fails.
         before.unwrap_or_else(|free| free).max(least)
     }

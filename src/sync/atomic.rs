@@ -50,7 +50,7 @@ mod modelled {
         pub(crate) fn compare_and_swap(&self, old: &Arc<V>, new: Arc<V>) -> Arc<V> {
             let new = self.add(new);
             let replace = |index| Arc::ptr_eq(&self.at(index), old).then_some(new);
-            let previous = self.current.fetch_update(Ordering::AcqRel, Ordering::Acquire, replace);
+            let previous = self.current.try_update(Ordering::AcqRel, Ordering::Acquire, replace);
             self.at(previous.unwrap_or_else(|index| index))
         }
 

@@ -81,7 +81,7 @@ impl Prefixes {
 
     /// Deletes all counts.
     pub fn reset(&self) {
-        for shard in self.admitted.iter() {
+        for shard in &self.admitted {
             let removed = std::mem::take(&mut *shard.locked());
             self.admitted_count.fetch_sub(removed.len(), Ordering::Relaxed);
         }
@@ -118,7 +118,7 @@ impl Prefixes {
         }
         let add = |count| (count < PREFIXES_MAX).then_some(count + 1);
         let has_room =
-            self.admitted_count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+            self.admitted_count.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if has_room {
             shard.insert(prefix.into());
         }

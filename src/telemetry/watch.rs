@@ -221,7 +221,7 @@ impl Watcher {
     fn update_backlog(&self, change: impl Fn(u64) -> u64) -> u64 {
         let change = |backlog| Some(change(backlog));
         let (Ok(previous) | Err(previous)) =
-            self.backlog.fetch_update(Ordering::AcqRel, Ordering::Acquire, change);
+            self.backlog.try_update(Ordering::AcqRel, Ordering::Acquire, change);
         previous
     }
 }

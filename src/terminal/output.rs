@@ -409,7 +409,7 @@ impl Cell {
         match number.into() {
             // JSON has neither infinite numbers nor NaN.
             Value::Null => Self::drawing("-".to_owned()),
-            value => Self { text: number.map(text).unwrap_or_default(), value },
+            value => Self { text: number.map_or_default(text), value },
         }
     }
 

@@ -9,7 +9,7 @@ diagnose() {
 }
 
 if command -v cargo; then fail "the guest is not supposed to have Rust"; fi
-tar -c -C /opt/rust-image . | docker import - rust:1-slim-bookworm >/dev/null
+tar -c -C /opt/rust-image . | docker import - rust:1.100-slim-bookworm >/dev/null
 
 scenario "the image builds from source"
 docker build -t ringcached:0.1.0 . &>/tmp/build.log || fail "$(tail -n 40 /tmp/build.log)"

@@ -20,7 +20,7 @@ pub(crate) fn multiget(criterion: &mut Criterion) {
 
 fn one_size(group: &mut Group, table: &Table, count: usize) {
     // The request parser produces such a list of keys.
-    let keys: Vec<&[u8]> = bytes().chunks_exact(KEY_BYTES).collect();
+    let keys: Vec<&[u8]> = bytes().chunks(KEY_BYTES).collect();
     let mut requests = keys.chunks_exact(count).cycle();
     let mut next = || requests.next().expect("a cycle has no end");
     group.bench_function(BenchmarkId::new("hash_only", count), |bencher| {

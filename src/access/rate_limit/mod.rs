@@ -159,13 +159,13 @@ impl Bucket {
 
     fn take(&self, requests: u32, now_ns: u64) -> bool {
         let left = |full_at| Some(self.rate.take(FullAt(full_at), requests, now_ns)?.0);
-        self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left).is_ok()
+        self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, left).is_ok()
     }
 
     fn give_back(&self, requests: u32) {
         let left = |full_at| Some(self.rate.give_back(FullAt(full_at), requests).0);
         // The closure never refuses, so this cannot fail.
-        let _ = self.full_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
+        let _ = self.full_at.try_update(Ordering::Relaxed, Ordering::Relaxed, left);
     }
 
     fn is_full(&self, now_ns: u64) -> bool {
@@ -209,15 +209,14 @@ impl ClientBuckets {
         let mut shard = self.shards[client.shard()].locked();
         if !shard.contains_key(&client) {
             let add = |count| (count < RATED_CLIENTS_MAX).then_some(count + 1);
-            self.count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+            self.count.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         }
         Some(Arc::clone(shard.entry(client).or_insert_with(|| Arc::new(Bucket::new(rate)))))
     }
 
     fn sweep_if_due(&self, now_ns: u64) {
         let postpone = |due_ns| (now_ns >= due_ns).then_some(now_ns + nanos(SWEEP_PAUSE));
-        if self.next_sweep_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_err()
-        {
+        if self.next_sweep_ns.try_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_err() {
             return;
         }
         for shard in &self.shards {

@@ -59,7 +59,7 @@ impl Default for History {
     fn default() -> Self {
         Self {
             hour: TimeSeries::new(Duration::from_secs(10), Duration::from_secs(3600)),
-            day: TimeSeries::new(Duration::from_secs(300), Duration::from_secs(86_400)),
+            day: TimeSeries::new(Duration::from_secs(300), Duration::from_hours(24)),
             membership: MembershipLog::default(),
             events: EventLog::default(),
             interval_ms: INTERVAL_MIN_MS,

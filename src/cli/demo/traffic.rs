@@ -73,7 +73,7 @@ async fn work(client: Client, worker: u64, counts: Arc<DemoCounts>) {
     let count = |counter: &AtomicU64| counter.fetch_add(1, Ordering::Relaxed);
     let mut pace = interval(Duration::from_millis(1000 * WORKERS / REQUESTS_PER_S));
     pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for turn in 0_u64.. {
+    for turn in 0..=u64::MAX {
         pace.tick().await;
         let key = key((turn * WORKERS + worker) % KEYS);
         if !turn.is_multiple_of(WRITE_EVERY) {

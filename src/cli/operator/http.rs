@@ -56,7 +56,7 @@ pub(super) fn send_request(
         Some(tls) => Box::new(start_tls(stream, address, tls)?),
         None => Box::new(stream),
     };
-    let user = user().map(|user| format!("{USER_HEADER}: {user}\r\n")).unwrap_or_default();
+    let user = user().map_or_default(|user| format!("{USER_HEADER}: {user}\r\n"));
     let mut ask = |headers: &str| {
         let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{user}{headers}\r\n");
         exchange(&mut *stream, address, &request)

@@ -133,7 +133,7 @@ impl ProxySockets {
             bound_address(descriptor)
                 .map_or_else(|| path_of(descriptor), |tcp| tcp.port().to_string())
         };
-        self.of_applications().next().map(place).unwrap_or_default()
+        self.of_applications().next().map_or_default(place)
     }
 
     pub(super) fn admin_address(&self) -> Option<SocketAddr> {

@@ -189,7 +189,7 @@ fn node(args: &ServeArgs) -> Result<Node, CliError> {
         }
     }
     let id = args.node_id.as_deref().map_or_else(random_id, node_id);
-    let zone = args.zone.as_deref().map(ZoneId::from_name).unwrap_or_default();
+    let zone = args.zone.as_deref().map_or_default(ZoneId::from_name);
     Ok(Node { id, zone, weight: args.weight })
 }
 

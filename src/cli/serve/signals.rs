@@ -136,8 +136,7 @@ impl Signals {
                 handing_over.as_ref().map_or(HandOverScope::Stop, |hand_over| hand_over.on_sigterm);
             let (grace, keeps_memory) = handing_over
                 .as_ref()
-                .map(|hand_over| (hand_over.grace, hand_over.draining.keeps_memory()))
-                .unwrap_or_default();
+                .map_or_default(|hand_over| (hand_over.grace, hand_over.draining.keeps_memory()));
             loop {
                 let departure = tokio::select! {
                     _ = interrupt.recv() => Some(received("SIGINT", HandOverScope::Stop)),

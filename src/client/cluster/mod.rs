@@ -327,7 +327,7 @@ impl ClusterClient {
     pub fn save(&self) -> SavedClient {
         let records = self.dispatch().hand_over(self.now());
         let ring_text = self.0.ring_text.locked().clone();
-        let ring_bytes = self.ring().map(|ring| ring.to_bytes()).unwrap_or_default();
+        let ring_bytes = self.ring().map_or_default(|ring| ring.to_bytes());
         SavedClient { records, ring_text, ring_bytes }
     }
 

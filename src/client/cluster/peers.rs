@@ -234,7 +234,7 @@ impl NodePeers {
     pub(super) fn adapt_to_pauses(&mut self, limit_ms: u64, now: Timestamp) {
         let pauses =
             self.usable().filter_map(NodePeer::open).map(|open| open.longest_pause_ms(now));
-        let mut pauses: SmallVec<[u64; 32]> =
+        let mut pauses: SmallVec<u64, 32> =
             pauses.map(|ms| if ms > limit_ms { 0 } else { ms }).collect();
         let middle = pauses.len().saturating_sub(1) / 2;
         let median_ms = if pauses.is_empty() { 0 } else { *pauses.select_nth_unstable(middle).1 };

@@ -261,8 +261,8 @@ mod tests {
     /// It has a majority if more than half of them serve, or if it ends with `!`.
     fn view(text: &str) -> NodeView {
         let terms = |text: &str| -> BTreeMap<u64, Term> {
-            let pairs = text.as_bytes().chunks_exact(2);
-            pairs.map(|pair| (pair[0].into(), (pair[1] - b'0').into())).collect()
+            let pairs = text.as_bytes().as_chunks().0.iter();
+            pairs.map(|&[node, term]| (node.into(), (term - b'0').into())).collect()
         };
         let (serving, missing) = text[2..].split_once('/').unwrap_or((&text[2..], ""));
         let serving = terms(serving);

@@ -86,7 +86,7 @@ impl StatusBoard {
             settings: known.rings().map(RingState::settings),
             is_in_minority: !known.has_majority(Member::is_live),
             wait_reason: wait.as_ref().map(|wait| wait.reason),
-            waits_for: wait.as_ref().map(|wait| names(&wait.nodes)).unwrap_or_default(),
+            waits_for: wait.as_ref().map_or_default(|wait| names(&wait.nodes)),
             join_troubles: join_troubles(known),
             end_reason: self.end_reason.clone(),
             phase_waits_for: names(&self.overdue_nodes),

@@ -53,11 +53,15 @@ pub(crate) struct Holdup {
 struct ExecuteCall {
     target: CallTarget,
     /// The numbers of its requests within the batch.
-    numbers: SmallVec<[usize; 2]>,
+    numbers: SmallVec<usize, 2>,
     flight: Flight,
     room: Option<Reserved>,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most calls are local, and a box would cost each an allocation"
+)]
 enum Flight {
     /// The call is still taking requests.
     Unsent,
@@ -93,7 +97,7 @@ impl ExecuteCalls {
         if let Some(call) = self.open.iter_mut().find(takes_it) {
             return call.numbers.push(number);
         }
-        let numbers = SmallVec::from_slice(&[number]);
+        let numbers = SmallVec::from([number]);
         self.open.push(ExecuteCall { target, numbers, flight: Flight::Unsent, room: None });
     }
 
@@ -259,7 +263,7 @@ impl ExecuteCall {
     fn forward(&self, worker: &Worker, batch: &mut NodeDelivery, room_bytes: usize) -> Flight {
         let now = worker.now();
         let cluster_ms = worker.store().versions().version_time(now).unix_ms();
-        let mut tags = SmallVec::<[_; 2]>::with_capacity(self.numbers.len());
+        let mut tags = SmallVec::<_, 2>::with_capacity(self.numbers.len());
         for &number in &self.numbers {
             tags.push(begin_attempt(worker, batch, number, cluster_ms));
             batch.request_with_state(number).1.was_forwarded = true;

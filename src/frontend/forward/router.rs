@@ -128,7 +128,7 @@ impl<'a> OwnerRouter<'a> {
         usable.min_by_key(|&node| (node != router.me(), self.worker.rpc().is_timing_out(node)))
     }
 
-    fn serving_owners(&self, hash: KeyHash) -> SmallVec<[NodeId; 4]> {
+    fn serving_owners(&self, hash: KeyHash) -> SmallVec<NodeId, 4> {
         self.worker.router().view(|view| {
             let serving =
                 view.read_owners(hash).iter().filter(|&owner| view.roster().executes(owner));

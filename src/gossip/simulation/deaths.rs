@@ -59,8 +59,8 @@ fn a_death_among_many_is_seen_in_seconds() {
 fn slow_nodes_cause_no_false_deaths() {
     let nodes = nodes_from_env().unwrap_or(60);
     let mut world = World::grown(nodes, GossipConfig::lan(), 1);
-    for slow in 10..15 {
-        world.hosts[slow].late = 1500 * MS;
+    for slow in &mut world.hosts[10..15] {
+        slow.late = 1500 * MS;
     }
     world.run(60 * S);
     let false_deaths: Vec<_> = world.deaths().collect();

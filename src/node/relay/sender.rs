@@ -13,7 +13,6 @@ use ringcached_replication::{ClusterClock, Repairs, ReplicationParts};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::KeyChange;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -125,7 +124,7 @@ impl<'a> RemoteConnection<'a> {
         handles: &'a SenderHandles,
         target: &'a RemoteTarget,
         address: &'a str,
-    ) -> Result<Infallible, RemoteError> {
+    ) -> Result<!, RemoteError> {
         let access = target.remote().access.clone().timeout(TIMEOUT);
         let server = Arc::new(RemoteServer::open(&access, address).await?);
         let software = match server.command(&hello(handles, target)).await {
@@ -142,10 +141,10 @@ impl<'a> RemoteConnection<'a> {
             }
         }
         let dump_turn = Semaphore::new(1);
-        Ok(Self { handles, target, server, software, address, dump_turn }.send_for_ever().await?)
+        Self { handles, target, server, software, address, dump_turn }.send_for_ever().await?
     }
 
-    async fn send_for_ever(&self) -> Result<Infallible, ClientError> {
+    async fn send_for_ever(&self) -> Result<!, ClientError> {
         let remotes = &self.handles.remotes;
         let id = self.target.id();
         let source = |timeout| Arc::new(LookupSource::new(id, Arc::clone(&self.server), timeout));
@@ -200,11 +199,8 @@ impl<'a> RemoteConnection<'a> {
     fn clear_error(&self) {
         if self.handles.remotes.set_error(self.target.id(), None).is_some() {
             let name = &self.target.remote().name;
-            let server = self
-                .target
-                .fleet_server()
-                .map(|server| format!(" at {server}"))
-                .unwrap_or_default();
+            let server =
+                self.target.fleet_server().map_or_default(|server| format!(" at {server}"));
             info!("passing invalidations on to {name}{server} again");
         }
     }

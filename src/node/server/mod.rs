@@ -326,7 +326,7 @@ impl Running {
         let host = node_host(&config, &server, &bound, tls.clone());
         let cluster_config = config.cluster.as_ref();
         let settings = Settings {
-            cluster_name: cluster_config.map(|cluster| cluster.name.clone()).unwrap_or_default(),
+            cluster_name: cluster_config.map_or_default(|cluster| cluster.name.clone()),
             layout,
             port: bound.port(),
             tls: config.tls,
@@ -488,7 +488,7 @@ impl Running {
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
-        let grace = self.control.as_ref().map(ControlThread::grace).unwrap_or_default();
+        let grace = self.control.as_ref().map_or_default(ControlThread::grace);
         NodeStatus::new(&self.parts, self.stopper(), draining, grace)
     }
 

@@ -324,7 +324,7 @@ fn own_member(info: &NodeInfo) -> MemberReport {
 }
 
 fn other_member(node: NodeId, member: &Member, statistics: &Statistics) -> MemberReport {
-    let info = member.info.as_ref().map(member_info).unwrap_or_default();
+    let info = member.info.as_ref().map_or_default(member_info);
     // An impaired node that is down without having withdrawn has died after all.
     let has_withdrawn = member.current_info().is_some_and(|info| info.fitness.is_withdrawn());
     let peer = figures::members::peer(statistics, node, "", &mut Sink::Json);

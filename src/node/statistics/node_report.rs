@@ -70,7 +70,7 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         prefixes: heavy.prefixes,
         prefix_loads: sampled.prefix_loads,
         slow_requests: statistics.requests.slow_log.latest(LIST_LEN),
-        events: statistics.log.as_ref().map(|log| log.events(2 * LIST_LEN)).unwrap_or_default(),
+        events: statistics.log.as_ref().map_or_default(|log| log.events(2 * LIST_LEN)),
     };
     let forecast = sampled.inputs;
     if !statistics.is_joinable {

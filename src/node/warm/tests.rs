@@ -240,7 +240,7 @@ fn the_bytes_of_a_warm_file_never_change() {
         }
     );
     assert_eq!(read_in.removals, b"keys");
-    assert_eq!(all(&after, NOW), all(&before, NOW));
+    assert!(all(&after, NOW) == all(&before, NOW));
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn a_cluster_node_keeps_its_epochs_and_the_namespaces_that_it_followed() {
         read(&bytes[..], bytes.len() as u64, &Requirements { origin, ..wanted(NOW) }, &after)
             .unwrap();
     assert_eq!(after.namespaces().list(), before.namespaces().list());
-    assert!(all(&after, NOW) == all(&before, NOW));
+    assert_eq!(all(&after, NOW), all(&before, NOW));
     assert_eq!(read_in.cluster.epochs, Some(epochs));
 }
 
@@ -386,7 +386,7 @@ fn files_of_other_nodes_are_refused() {
         let joins = joins.get();
         let wanted = Requirements { origin: mine, joins, ..wanted(now) };
         let read_in = read(&bytes[..], bytes.len() as u64, &wanted, &empty());
-        read_in.err().map(|why| why.to_string()).unwrap_or_default()
+        read_in.err().map_or_default(|why| why.to_string())
     };
     assert_eq!(refusal(mine, NOW, later(86_400)), "", "the other owners confirm its items");
     let cluster = FileOrigin { cluster: Some(2), ..mine };

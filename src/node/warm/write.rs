@@ -107,9 +107,9 @@ pub(super) fn write(
     if members.replace_seeds {
         writing.chunk_of(OUTDATED_SEEDS, &[&[1]])?;
     }
-    let ring = ring.map(Ring::to_bytes).unwrap_or_default();
-    let epochs = epochs.map(ringcached_recovery::epochs::encode_epochs).unwrap_or_default();
-    let outbox = outbox.map(SavedOutbox::to_bytes).unwrap_or_default();
+    let ring = ring.map_or_default(Ring::to_bytes);
+    let epochs = epochs.map_or_default(ringcached_recovery::epochs::encode_epochs);
+    let outbox = outbox.map_or_default(SavedOutbox::to_bytes);
     for (kind, bytes) in
         [(RING, &*ring), (EPOCHS, &epochs), (OUTBOX, &outbox), (REMOVALS, removals)]
     {

@@ -65,7 +65,7 @@ impl EpochLog {
     }
 
     pub(super) fn progress_of(&self, process: ProcessId) -> WriterProgress {
-        self.processes.get(&process).map(WriterRecords::progress).unwrap_or_default()
+        self.processes.get(&process).map_or_default(WriterRecords::progress)
     }
 
     /// Whether another node knows more of a writer, and that still matters.

@@ -520,11 +520,7 @@ impl Epochs {
     /// What a live node has last said to this one.
     #[must_use]
     pub fn terms_of(&self, node: NodeId) -> PeerTerms {
-        self.contacts
-            .get(&node)
-            .and_then(Contact::heard)
-            .map(|report| report.terms)
-            .unwrap_or_default()
+        self.contacts.get(&node).and_then(Contact::heard).map_or_default(|report| report.terms)
     }
 
     /// The latest epoch of each node. It tells in which slots the node may have items.

@@ -32,10 +32,10 @@ pub const BULK_TURN_ROOM_BYTES: usize = BULK_TURN_BYTES + (4 << 10);
 #[derive(Debug, Default)]
 pub(crate) struct CopyBatch {
     /// Room for more would make the batch too large for the allocator's fast path.
-    calls: SmallVec<[CopyCall; 2]>,
+    calls: SmallVec<CopyCall, 2>,
     invalidations: Vec<(NodeId, Holding)>,
     journaled: Vec<KeyHash>,
-    waits: SmallVec<[WriteWait; 2]>,
+    waits: SmallVec<WriteWait, 2>,
     /// The waits of the current request.
     required: WaitSet,
     items: usize,
@@ -251,10 +251,10 @@ impl CopyContent {
 #[derive(Debug)]
 pub(crate) struct CopyCall {
     to: NodeId,
-    items: SmallVec<[CopiedItem; 1]>,
+    items: SmallVec<CopiedItem, 1>,
     /// The keys and the small values, one after the other.
     bytes: Vec<u8>,
-    receipts: SmallVec<[[u8; EncodedReceipt::BYTES]; 1]>,
+    receipts: SmallVec<[u8; EncodedReceipt::BYTES], 1>,
     is_optional: bool,
 }
 
@@ -350,7 +350,7 @@ impl CopyCall {
     }
 
     /// The keys of the writes whose copies it has.
-    pub(crate) fn keys(&self) -> SmallVec<[KeyHash; 2]> {
+    pub(crate) fn keys(&self) -> SmallVec<KeyHash, 2> {
         self.items.iter().filter_map(|item| Some(item.write?.key)).collect()
     }
 }

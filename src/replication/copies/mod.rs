@@ -213,7 +213,7 @@ impl Replicator {
 pub(crate) struct CopiesInFlight {
     replicator: Arc<Replicator>,
     to: NodeId,
-    keys: SmallVec<[KeyHash; 2]>,
+    keys: SmallVec<KeyHash, 2>,
     /// None if no write waits for this node.
     wait: Option<PendingWait>,
     /// Whether one of the writes is acknowledged even if the call fails.

@@ -109,7 +109,7 @@ impl Confirmation {
 /// A batch of copies in flight, with all that its writes wait for.
 #[derive(Debug)]
 pub(crate) struct SentCopies {
-    waits: SmallVec<[WriteWait; 2]>,
+    waits: SmallVec<WriteWait, 2>,
     outcomes: Arc<Completion<WaitOutcome>>,
     /// When they were sent.
     pub(crate) at: Timestamp,
@@ -118,7 +118,7 @@ pub(crate) struct SentCopies {
 impl SentCopies {
     pub(crate) fn new(waits: &[WriteWait], now: Timestamp) -> Self {
         let outcomes = Arc::new(Completion::for_all(waits.len()));
-        Self { waits: SmallVec::from_slice(waits), outcomes, at: now }
+        Self { waits: SmallVec::from(waits), outcomes, at: now }
     }
 
     /// Each wait, with the means to end it.

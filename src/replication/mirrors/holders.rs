@@ -40,7 +40,7 @@ struct Shard(Mutex<HoldersByKey>);
 
 #[derive(Debug, Default)]
 struct HoldersByKey {
-    keys: HashMapByKey<SmallVec<[Holder; 1]>>,
+    keys: HashMapByKey<SmallVec<Holder, 1>>,
     last_serial: u32,
 }
 
@@ -139,7 +139,7 @@ impl MirrorHolders {
     }
 
     /// Returns whether any holder is left.
-    fn retain(&self, holders: &mut SmallVec<[Holder; 1]>, stays: impl Fn(&Holder) -> bool) -> bool {
+    fn retain(&self, holders: &mut SmallVec<Holder, 1>, stays: impl Fn(&Holder) -> bool) -> bool {
         let before = holders.len();
         holders.retain(|holder| stays(holder));
         if holders.len() < before {

@@ -36,7 +36,7 @@ impl GrantedMirrorLease {
         let extend =
             |state| (state & TIME_MASK < until_ms).then_some(state & !TIME_MASK | until_ms);
         let (Ok(state) | Err(state)) =
-            self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, extend);
+            self.state.try_update(Ordering::AcqRel, Ordering::Acquire, extend);
         MirrorLease { number: (state >> TIME_BITS) as u32, duration_ms: self.duration_ms }
     }
 
@@ -51,7 +51,7 @@ impl GrantedMirrorLease {
         let end = |state: u64| {
             if state & TIME_MASK < now.unix_ms() { state.checked_add(1 << TIME_BITS) } else { None }
         };
-        self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, end).is_ok()
+        self.state.try_update(Ordering::AcqRel, Ordering::Acquire, end).is_ok()
     }
 }
 

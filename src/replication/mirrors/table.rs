@@ -213,7 +213,7 @@ impl Residency {
 
     fn take_use(&self) -> bool {
         let fewer = |uses: u8| uses.checked_sub(1);
-        self.uses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok()
+        self.uses.try_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok()
     }
 }
 

@@ -93,7 +93,7 @@ impl CopyReceiver {
             has_current_expiry: !self.worker.router().is_syncing(link.node()),
             is_transfer: message.is_transfer,
         };
-        let mut hashes = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let mut hashes = SmallVec::<_, PREFETCH_MAX>::new();
         let seed = self.worker.router().seed();
         for items in message.items.chunks(PREFETCH_MAX) {
             hashes.clear();

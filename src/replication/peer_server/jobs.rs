@@ -17,7 +17,7 @@ pub(super) struct Jobs<T> {
 }
 
 struct WokenJobs {
-    numbers: Mutex<SmallVec<[u64; 8]>>,
+    numbers: Mutex<SmallVec<u64, 8>>,
     notify: NotifyLane,
 }
 
@@ -59,7 +59,7 @@ impl<T> Jobs<T> {
 
     /// The numbers of the jobs that have been woken since the last call.
     #[inline]
-    pub(super) fn take_woken(&self) -> SmallVec<[u64; 8]> {
+    pub(super) fn take_woken(&self) -> SmallVec<u64, 8> {
         std::mem::take(&mut *self.woken.numbers.locked())
     }
 

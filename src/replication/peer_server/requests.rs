@@ -122,7 +122,7 @@ impl RequestServer {
         let accounting = Accounting::of_peers(worker);
         let their_now = Timestamp::from_unix_ms(u64::from(message.clock_s) * 1000);
         let seed = worker.router().seed();
-        let mut keys = SmallVec::<[_; PREFETCH_MAX]>::new();
+        let mut keys = SmallVec::<_, PREFETCH_MAX>::new();
         let mut after_first =
             Some(message.requests.len().saturating_sub(1)).filter(|&count| count > 0);
         for chunk in message.requests.chunks(PREFETCH_MAX) {

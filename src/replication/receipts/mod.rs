@@ -50,7 +50,7 @@ const UNSENT_MS: u64 = 100;
 const SYNCS: NodeId = NodeId(u64::MAX);
 
 /// The receipts that go with one copy.
-pub(crate) type CopiedReceipts = SmallVec<[EncodedReceipt; 1]>;
+pub(crate) type CopiedReceipts = SmallVec<EncodedReceipt, 1>;
 
 /// What the primary does with an attempt at a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,7 +200,7 @@ impl Receipts {
     #[inline]
     pub(crate) fn issue(&self, receipt: Receipt, worker: usize) -> CopiedReceipts {
         let encoded = EncodedReceipt::new(receipt);
-        let mut copied = CopiedReceipts::from_buf([encoded]);
+        let mut copied = CopiedReceipts::inline([encoded]);
         let mut log = self.shard(receipt.key);
         if receipt.replaced.unix_ms() + UNSENT_MS > receipt.version.unix_ms() {
             log.find_from_other_workers(self.me, worker, receipt.key, |earlier| {

@@ -318,7 +318,7 @@ impl<'a> Executor<'a> {
 
     #[inline]
     fn end_request(&mut self) -> WaitSet {
-        self.copies.as_deref_mut().map(CopyBatch::end_request).unwrap_or_default()
+        self.copies.as_deref_mut().map_or_default(CopyBatch::end_request)
     }
 
     /// Leaves it to this node to replace its mirror after the next request.

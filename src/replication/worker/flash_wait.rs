@@ -14,7 +14,7 @@ use std::task::Waker;
 /// The values that a call needs from flash, and the disk's backlog if the call would add to it.
 #[derive(Debug, Default)]
 pub struct FlashWait {
-    loads: SmallVec<[FlashLoad; 1]>,
+    loads: SmallVec<FlashLoad, 1>,
     /// The number of those at the front that are over.
     ended: Cell<usize>,
     backlog: Option<DiskBacklog>,

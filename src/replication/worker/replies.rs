@@ -32,7 +32,7 @@ pub struct ReplyBuilder<'a> {
     /// The part of that which the replies may take.
     value_bytes_max: usize,
     replies: Replies,
-    awaited: SmallVec<[AwaitedCopies; 1]>,
+    awaited: SmallVec<AwaitedCopies, 1>,
 }
 
 /// A reply that waits for copies.
@@ -448,7 +448,7 @@ fn describe_as_written(response: &mut Response, request: &Request<'_>, version: 
 #[derive(Debug)]
 pub struct PendingReplies {
     replies: Replies,
-    awaited: SmallVec<[AwaitedCopies; 1]>,
+    awaited: SmallVec<AwaitedCopies, 1>,
     copies: Option<SentCopies>,
 }
 

@@ -323,9 +323,9 @@ impl Arena {
 
     fn number(&self) -> Option<u32> {
         let next = |number| ((number as usize) < BLOCKS * BLOCK).then_some(number + 1);
-        self.free_numbers.pop().or_else(|| {
-            self.next_number.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).ok()
-        })
+        self.free_numbers
+            .pop()
+            .or_else(|| self.next_number.try_update(Ordering::AcqRel, Ordering::Acquire, next).ok())
     }
 
     /// Frees the memory of a segment, and its number.

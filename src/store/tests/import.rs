@@ -73,5 +73,5 @@ fn a_value_is_as_old_as_the_one_that_it_builds_on() {
         assert_eq!(created("key"), NOW.after_ms(created_ms));
     }
     import(&store, "imported", NOW, NOW);
-    assert!(created("imported") < NOW - std::time::Duration::from_secs(30 * 86_400));
+    assert!(created("imported") < NOW - std::time::Duration::from_hours(30 * 24));
 }

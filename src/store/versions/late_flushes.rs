@@ -38,7 +38,7 @@ impl LateFlushes {
     pub(super) fn created_before(&self, prefix: &[u8]) -> Timestamp {
         let flushes = self.0.load();
         let own = flushes.iter().find(|flush| *flush.prefix == *prefix);
-        own.map(|flush| flush.created_before).unwrap_or_default()
+        own.map_or_default(|flush| flush.created_before)
     }
 
     /// Adds a flush. If there are too many, `replace` has to cover the oldest by other means. Only one thread

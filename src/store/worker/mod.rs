@@ -12,7 +12,6 @@ use crate::values::pool::Pool;
 use crate::worker::hot_items::HotItems;
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::KeyHash;
-use std::convert::Infallible;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -77,8 +76,7 @@ impl WorkerStore {
         visit: impl FnOnce(&StoredItem<'_>) -> R,
         counts: impl FnOnce(&R) -> bool,
     ) -> Option<R> {
-        let Ok(found) =
-            self.read_filling(key, now, mode, |_| Ok::<_, Infallible>(()), visit, counts);
+        let Ok(found) = self.read_filling(key, now, mode, |_| Ok::<_, !>(()), visit, counts);
         found
     }
 

@@ -195,7 +195,7 @@ fn invalid_peer_certificates_are_refused() {
 #[test]
 fn an_expiring_peer_certificate_logs_a_warning() {
     let files = Files::new();
-    let in_a_week = OffsetDateTime::now_utc() + Duration::from_secs(7 * 24 * 3600);
+    let in_a_week = OffsetDateTime::now_utc() + Duration::from_hours(7 * 24);
     files.write_valid_until(in_a_week);
     let cluster = Cluster::builder().nodes(1).flags(&files.flags()).start();
     cluster[0].wait_for_log("peer-cert.pem expires in 167 hours");

@@ -52,7 +52,7 @@ fn slow_readers_of_large_values_do_not_starve_other_clients() {
     reply += "END\r\n";
     let node = &cluster[1];
     let mut stalled: Vec<Connection> = (0..STALLED_READERS).map(|_| node.connect()).collect();
-    let endless = format!("get{}\r\n", &line[3..].repeat(50));
+    let endless = format!("get{}\r\n", line[3..].repeat(50));
     for client in &mut stalled {
         client.send(&endless);
     }

@@ -4,6 +4,7 @@ use crate::support::connection::Connection;
 use crate::support::folder::Folder;
 use crate::support::node::Node;
 use crate::support::program::{assert_prints, program};
+use ringcached_credentials::crypto_provider;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 /// The reply to a new client that logs in with this name and password.
 fn login(node: &Node, pair: &str) -> String {
@@ -154,7 +155,7 @@ impl Certificate {
     fn ask(&self, node: &Node, request: &str) -> io::Result<String> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
-        let config = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+        let config = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

@@ -324,7 +324,7 @@ fn encode(requests: &[Request]) -> String {
 /// The statistics of each node's store; all zero for a node that is gone.
 fn store_stats(world: &World) -> Vec<StoreStats> {
     let nodes = world.nodes.iter().map(|node| node.up.as_ref());
-    nodes.map(|up| up.map(|up| up.parts.store.stats()).unwrap_or_default()).collect()
+    nodes.map(|up| up.map_or_default(|up| up.parts.store.stats())).collect()
 }
 
 /// Stale copies are repaired within this time. After a node that could not take part has ended, its

@@ -140,7 +140,7 @@ impl Operation {
             }
             Self::Keep { owner, value } => format!("app-{owner}:kept-{value}"),
             Self::Lock { lock, .. } | Self::Unlock { lock } => format!("shared-lock-{lock}"),
-            Self::Flush { owner } => owner.map(|owner| format!("app-{owner}:")).unwrap_or_default(),
+            Self::Flush { owner } => owner.map_or_default(|owner| format!("app-{owner}:")),
         }
     }
 }

@@ -58,7 +58,7 @@ impl Destination {
     /// The name under which the cluster passes its changes on to a server, if it does.
     pub(super) fn fleet_server(&self, address: &str) -> Option<String> {
         let resolved = |name: &str| -> Vec<SocketAddr> {
-            name.to_socket_addrs().map(Iterator::collect).unwrap_or_default()
+            name.to_socket_addrs().map_or_default(Iterator::collect)
         };
         let versions = self.versions.borrow();
         if versions.by_server.contains_key(address) {

@@ -120,7 +120,7 @@ impl Echo {
     fn handle_line(&mut self, line: &str, rest: &[u8], out: &mut Output) -> Option<(usize, Next)> {
         let (word, argument) = line.split_once(' ').unwrap_or((line, ""));
         match word {
-            "echo" => out.bytes().extend(argument.bytes().chain([b'\n'])),
+            "echo" => out.bytes().extend(argument.bytes().chain(*b"\n")),
             "fill" => {
                 let end = out.bytes().len() + argument.parse::<usize>().unwrap();
                 out.bytes().resize(end, b'x');

@@ -6,6 +6,7 @@ use crate::server::{Client, TestServer, config};
 use crate::wait_until;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use ringcached_connections::{ClientTimeouts, ClientsConfig, HANDSHAKE_S, Stop};
+use ringcached_credentials::crypto_provider;
 use ringcached_credentials::{ClientCertificates, Tls, TlsFiles, TlsVersion};
 use std::fs;
 use std::io::{self, Write};
@@ -16,7 +17,7 @@ use tempfile::TempDir;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{
-    ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned, crypto,
+    ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned,
 };
 
 /// A key on an elliptic curve that the server does not support.
@@ -97,7 +98,7 @@ impl Authority {
     fn client_config(&self, identity: Option<(String, String)>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
-        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into())
+        let builder = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);

@@ -82,7 +82,7 @@ pub(super) fn extstore(client: ClientContext<'_>, mut args: Tokens<'_>) -> &'sta
         return Refusal::Unknown.reply();
     };
     let flash = client.worker().store().flash();
-    let mut policy = flash.map(StoreFlash::policy).unwrap_or_default();
+    let mut policy = flash.map_or_default(StoreFlash::policy);
     match (name, count(value)) {
         (b"item_size", Some(bytes)) => policy.item_size = bytes as usize,
         (b"item_age", Some(seconds)) => policy.item_age_s = (seconds < u32::MAX).then_some(seconds),

@@ -27,7 +27,7 @@ pub(super) fn declare(
     let config = node.statistics.settings.flash.as_ref();
     let days = node.uptime_s().max(1) as f64 / SECONDS_PER_DAY;
     let mut json = FlashReport {
-        path: config.map(|config| config.path.display().to_string()).unwrap_or_default(),
+        path: config.map_or_default(|config| config.path.display().to_string()),
         written_bytes_per_day: log.written_bytes as f64 / days,
         fault: log.trouble.as_ref().map(ToString::to_string),
         ..FlashReport::default()

@@ -185,7 +185,7 @@ fn log_down(name: &str, cause: &Cause, before: Option<LoggedNode>, members: &Mem
 
 pub(super) fn log_unlinked(node: NodeId, members: &Members) {
     let info = members.current_info(node);
-    let address = info.map(|info| info.call_address().to_string()).unwrap_or_default();
+    let address = info.map_or_default(|info| info.call_address().to_string());
     let name = members.name(node);
     warn!(
         node = name,
