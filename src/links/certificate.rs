@@ -13,6 +13,7 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ED25519,
 };
 use ring::digest::{SHA256, digest};
+use ringcached_credentials::crypto_provider;
 use ringcached_credentials::{Keyring, Secret, TlsError, certificates, expires_s, private_key};
 use ringcached_ring::NodeId;
 use std::net::Ipv4Addr;
@@ -23,7 +24,6 @@ use tokio_rustls::rustls::client::danger::{
     HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
 };
 use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::crypto::{
     CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
@@ -175,7 +175,7 @@ impl NodeCertificate {
     }
 
     fn build(roots: RootCertStore, own: &Presented, proof: Proof) -> Result<Self, rustls::Error> {
-        let provider = Arc::new(default_provider());
+        let provider = crypto_provider();
         let roots = Arc::new(roots);
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Arc::new(AuthorityVerifier { roots: Arc::clone(&roots), algorithms });
@@ -194,8 +194,8 @@ impl NodeCertificate {
 
     /// Whether this node would accept the certificate that the peer of a connection presented. Only
     /// the authority counts, because links outlive the certificates that they were made with.
-    pub(crate) fn trusts_peer_of(&self, connection: &quinn::Connection) -> bool {
-        let chain = connection.peer_identity();
+    pub(crate) fn trusts_peer_of(&self, tls: &dyn quinn::crypto::Session) -> bool {
+        let chain = tls.peer_identity();
         let chain = chain
             .as_ref()
             .and_then(|identity| identity.downcast_ref::<Vec<CertificateDer<'static>>>());
@@ -228,7 +228,7 @@ fn check_signature(
     chain: &[CertificateDer<'static>],
 ) -> Result<(), TlsError> {
     let wrong = |reason| TlsError::File { path: files.chain.clone(), reason };
-    let provider = Arc::new(default_provider());
+    let provider = crypto_provider();
     let roots = Arc::new(roots.clone());
     let algorithms = provider.signature_verification_algorithms;
     let as_server = AuthorityVerifier { roots: Arc::clone(&roots), algorithms };

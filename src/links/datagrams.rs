@@ -1,93 +1,199 @@
-//! The UDP socket of a lane, with the runtime that connects it to quinn.
+//! The UDP socket of a lane.
 //!
-//! It replaces quinn's own socket for tokio, which makes more system calls than necessary. quinn
-//! reads until the socket is empty, so it makes one extra call after each packet that arrives
-//! alone. Here a read that does not fill its buffers ends the batch, and the runtime reports the
-//! next packet. quinn also polls for writability before each packet. Here that poll waits only
-//! after a failed send. Long runs of packets are sent as one [`Burst`], and single ones for several
-//! peers as one [`Fanout`]. Those for a peer that cannot be reached directly take [`Detours`].
+//! A system call costs more than the work for a small packet, so there are as few as possible. A read that does not
+//! fill its buffers is the last one, until the runtime reports the next packet. A run of packets for one peer goes
+//! out in one call, and so does a [`Fanout`] of single ones for several. Those for a peer that cannot be reached
+//! directly take [`Detours`].
 
 use crate::addresses::{AddressBook, canonical};
-use crate::burst::{self, Burst, TRANSMIT_PACKETS_MAX};
 use crate::detours::{Detours, is_wrapped};
 use crate::fanout::{Fanout, USUAL_MARK};
-use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use bytes::BytesMut;
+use quinn::udp::{self, BATCH_SIZE, RecvMeta, UdpSocketState};
+use quinn_proto::{EcnCodepoint, Transmit};
 use ring::rand::{SystemRandom, generate};
-use ringcached_sync::Locked;
-use std::fmt;
-use std::future::Future;
+use std::array;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::Interest;
-use tokio::task::yield_now;
 
-/// Tokio's runtime, with [`Datagrams`] as its UDP socket.
+/// The most bytes that Linux takes in one call. It may join as many on their way in.
+const CALL_BYTES_MAX: usize = 65_507;
+
+/// The datagrams that one call may receive, and the buffer for each.
+const RECEIVED_MAX: usize = if BATCH_SIZE < 16 { BATCH_SIZE } else { 16 };
+const RECEIVE_BYTES: usize = 64 << 10;
+
 #[derive(Debug)]
-pub(crate) struct LaneRuntime(pub(crate) AddressBook);
-
-impl Runtime for LaneRuntime {
-    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(at)
-    }
-
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(future);
-    }
-
-    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Datagrams::new(socket, self.0.clone())?)
-    }
-
-    fn now(&self) -> Instant {
-        TokioRuntime.now()
-    }
+pub(crate) struct Datagrams {
+    socket: OffloadSocket,
+    detours: Detours,
+    received: Box<[u8]>,
+    fanout: Fanout,
+    /// Packets that go after those of the fanout, and their bytes. They only stay here if the socket is full.
+    run: Option<Transmit>,
+    run_bytes: Vec<u8>,
 }
 
+/// A socket with the offloads that the kernel offers.
 #[derive(Debug)]
-struct Datagrams {
+struct OffloadSocket {
     socket: tokio::net::UdpSocket,
     state: UdpSocketState,
-    /// Whether the last send failed because the socket was full, and the socket has not been
-    /// reported as writable since.
-    is_full: AtomicBool,
-    /// Packets that count as sent, and wait for more. Only the lane's thread takes this lock.
-    burst: Mutex<Burst>,
-    /// It is empty while there is a burst, so that packets stay in order.
-    fanout: Mutex<Fanout>,
-    detours: Mutex<Detours>,
     is_ipv6: bool,
-    this: Weak<Self>,
+}
+
+/// A packet for QUIC.
+pub(crate) struct ReceivedPacket<'a> {
+    pub(crate) from: SocketAddr,
+    pub(crate) local_ip: Option<IpAddr>,
+    pub(crate) ecn: Option<EcnCodepoint>,
+    pub(crate) bytes: BytesMut,
+    /// Takes the bytes of a response that belongs to no connection.
+    pub(crate) response: &'a mut Vec<u8>,
 }
 
 impl Datagrams {
-    fn new(socket: UdpSocket, book: AddressBook) -> io::Result<Arc<Self>> {
+    pub(crate) fn new(socket: UdpSocket, book: AddressBook) -> io::Result<Self> {
         let token =
             generate(&SystemRandom::new()).map_err(|why| io::Error::other(why.to_string()))?;
-        let detours = Mutex::new(Detours::new(book, u64::from_le_bytes(token.expose())));
         let is_ipv6 = socket.local_addr()?.is_ipv6();
         let state = UdpSocketState::new((&socket).into())?;
-        let fanout = Mutex::new(Fanout::new(&socket)?);
-        let socket = tokio::net::UdpSocket::from_std(socket)?;
-        Ok(Arc::new_cyclic(|this| Self {
-            socket,
-            state,
-            is_full: AtomicBool::new(false),
-            burst: Mutex::default(),
-            fanout,
-            detours,
-            is_ipv6,
-            this: Weak::clone(this),
-        }))
+        Ok(Self {
+            fanout: Fanout::new(&socket)?,
+            socket: OffloadSocket { socket: socket.try_into()?, state, is_ipv6 },
+            detours: Detours::new(book, u64::from_le_bytes(token.expose())),
+            received: vec![0; RECEIVED_MAX * RECEIVE_BYTES].into(),
+            run: None,
+            run_bytes: Vec::new(),
+        })
     }
 
-    /// An address in the form that this socket takes and reports.
+    pub(crate) fn may_fragment(&self) -> bool {
+        self.socket.state.may_fragment()
+    }
+
+    /// An address in the form that this socket takes and reports, unless it is out of reach.
+    pub(crate) fn in_own_family(&self, address: SocketAddr) -> Option<SocketAddr> {
+        (address.is_ipv4() || self.socket.is_ipv6).then(|| self.socket.in_own_family(address))
+    }
+
+    /// How many packets of this size can be sent in one call.
+    #[inline]
+    pub(crate) fn packets_per_call(&self, packet_bytes: u16) -> usize {
+        self.socket.state.max_gso_segments().min(CALL_BYTES_MAX / usize::from(packet_bytes))
+    }
+
+    /// Reads once, and has each packet handled. Returns true if more may be waiting. Otherwise the task is woken
+    /// for the next one.
+    pub(crate) fn receive(
+        &mut self,
+        context: &mut Context<'_>,
+        mut handle: impl FnMut(ReceivedPacket<'_>) -> Option<Transmit>,
+    ) -> bool {
+        let Self { socket, detours, received, .. } = self;
+        if !matches!(socket.socket.poll_recv_ready(context), Poll::Ready(Ok(()))) {
+            return false;
+        }
+        let mut metas = [RecvMeta::default(); RECEIVED_MAX];
+        let count = socket.receive(received, &mut metas);
+        let mut pass_on = |from, local_ip, ecn: Option<udp::EcnCodepoint>, bytes| {
+            let ecn = ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
+            let response = &mut Vec::new();
+            if let Some(transmit) = handle(ReceivedPacket { from, local_ip, ecn, bytes, response })
+            {
+                socket.send_or_drop(&for_socket(&transmit, response));
+            }
+        };
+        for (buffer, meta) in received.chunks(RECEIVE_BYTES).zip(&metas[..count]) {
+            let from = canonical(meta.addr);
+            let mut packets = BytesMut::from(&buffer[..meta.len]);
+            let mut has_direct = false;
+            while !packets.is_empty() {
+                // The kernel may have joined several, and wrapped ones among them.
+                let is_last = meta.stride == 0 || packets.len() <= meta.stride;
+                let packet = if is_last {
+                    std::mem::take(&mut packets)
+                } else {
+                    packets.split_to(meta.stride)
+                };
+                if is_wrapped(&packet) {
+                    detours.handle_datagram(from, &packet, Instant::now());
+                } else {
+                    has_direct = true;
+                    pass_on(meta.addr, meta.dst_ip, meta.ecn, packet);
+                }
+            }
+            if has_direct {
+                detours.record_received(from);
+            }
+        }
+        while let Some((from, packet)) = detours.take_unwrapped() {
+            pass_on(socket.in_own_family(from), None, Some(USUAL_MARK), packet[..].into());
+        }
+        socket.send_wrapped(detours);
+        matches!(socket.socket.poll_recv_ready(context), Poll::Ready(Ok(())))
+    }
+
+    /// Whether there is no room for more packets until the task has been woken.
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.run.is_some()
+    }
+
+    #[inline]
+    pub(crate) fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.is_full() { self.poll_flush(context) } else { Poll::Ready(()) }
+    }
+
+    /// Takes the packets that `write` puts into a buffer, and returns their bytes. There has to be
+    /// [room](Self::poll_room). A single packet waits for the [flush](Self::poll_flush).
+    #[inline]
+    pub(crate) fn send(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(&mut Vec<u8>) -> Option<Transmit>,
+    ) -> usize {
+        self.run_bytes.clear();
+        let Some(transmit) = write(&mut self.run_bytes) else { return 0 };
+        let run = for_socket(&transmit, &self.run_bytes);
+        let bytes = transmit.size;
+        let packets = run.contents.chunks(run.segment_size.unwrap_or(usize::MAX));
+        let is_diverted = self.detours.divert(canonical(run.destination), packets, Instant::now);
+        self.socket.send_wrapped(&mut self.detours);
+        if !is_diverted && !self.fanout.try_add(&run) {
+            self.run = Some(transmit);
+            let _ = self.poll_flush(context);
+        }
+        bytes
+    }
+
+    /// Hands all packets to the kernel.
+    pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Self { socket: OffloadSocket { socket, state, .. }, fanout, run, run_bytes, .. } = self;
+        while !fanout.is_empty() || run.is_some() {
+            // That only fails while the runtime shuts down.
+            if ready!(socket.poll_send_ready(context)).is_err() {
+                return Poll::Pending;
+            }
+            // And this only if the socket is full, which the next poll then waits for.
+            let _ = socket.try_io(Interest::WRITABLE, || {
+                fanout.send(socket.as_fd())?;
+                if let Some(transmit) = run {
+                    state.send((&*socket).into(), &for_socket(transmit, run_bytes))?;
+                }
+                *run = None;
+                Ok(())
+            });
+        }
+        Poll::Ready(())
+    }
+}
+
+impl OffloadSocket {
     fn in_own_family(&self, address: SocketAddr) -> SocketAddr {
         match address.ip() {
             IpAddr::V4(ip) if self.is_ipv6 => (ip.to_ipv6_mapped(), address.port()).into(),
@@ -95,21 +201,26 @@ impl Datagrams {
         }
     }
 
-    /// Returns whether the packets have been sent through a relay.
-    fn divert(&self, transmit: &Transmit<'_>) -> bool {
-        let detours = &mut *self.detours.locked();
-        let packet_bytes = transmit.segment_size.unwrap_or(usize::MAX);
-        let packets = transmit.contents.chunks(packet_bytes);
-        let is_diverted = detours.divert(canonical(transmit.destination), packets, Instant::now);
-        self.send_wrapped(detours);
-        is_diverted
+    /// Returns the number of datagrams. Errors are ignored: they only report that an earlier packet was
+    /// undeliverable.
+    #[inline]
+    fn receive(&self, bytes: &mut [u8], metas: &mut [RecvMeta; RECEIVED_MAX]) -> usize {
+        let mut chunks = bytes.chunks_mut(RECEIVE_BYTES);
+        let mut buffers: [_; RECEIVED_MAX] =
+            array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
+        let mut count = 0;
+        let _ = self.socket.try_io(Interest::READABLE, || {
+            count = self.state.recv((&self.socket).into(), &mut buffers, metas)?;
+            // `WouldBlock` makes the runtime wait until more packets are reported.
+            if count < RECEIVED_MAX { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        });
+        count
     }
 
-    /// What does not fit into the socket is dropped, as by a router.
     #[inline]
     fn send_wrapped(&self, detours: &mut Detours) {
         for (to, contents) in detours.take_outgoing() {
-            let _ = self.send(&Transmit {
+            self.send_or_drop(&udp::Transmit {
                 destination: self.in_own_family(to),
                 ecn: Some(USUAL_MARK),
                 contents: &contents,
@@ -119,293 +230,91 @@ impl Datagrams {
         }
     }
 
-    /// Leaves only the packets for QUIC in the buffers. The kernel may have joined them with wrapped ones.
-    fn sort_out_wrapped(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) {
-        let detours = &mut *self.detours.locked();
-        for (buffer, meta) in buffers.iter_mut().zip(metas) {
-            let from = canonical(meta.addr);
-            let mut kept = 0;
-            for start in (0..meta.len).step_by(meta.stride.max(1)) {
-                let datagram = start..meta.len.min(start + meta.stride);
-                if is_wrapped(&buffer[datagram.clone()]) {
-                    detours.handle_datagram(from, &buffer[datagram], Instant::now());
-                    continue;
-                }
-                if kept < start {
-                    buffer.copy_within(datagram.clone(), kept);
-                }
-                kept += datagram.len();
-            }
-            meta.len = kept;
-            if kept > 0 {
-                detours.record_received(from);
-            }
-        }
-        self.send_wrapped(detours);
-    }
-
-    /// Fills the buffers with the packets that have come through a relay, and returns how many there are.
-    fn receive_unwrapped(&self, buffers: &mut [IoSliceMut<'_>], metas: &mut [RecvMeta]) -> usize {
-        let detours = &mut *self.detours.locked();
-        let mut count = 0;
-        for (buffer, meta) in buffers.iter_mut().zip(metas) {
-            let Some((from, packet)) = detours.take_unwrapped() else { break };
-            let len = packet.len().min(buffer.len());
-            buffer[..len].copy_from_slice(&packet[..len]);
-            let addr = self.in_own_family(from);
-            *meta = RecvMeta { addr, len, stride: len, ecn: Some(USUAL_MARK), dst_ip: None };
-            count += 1;
-        }
-        count
-    }
-
-    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.write(|| self.state.send((&self.socket).into(), transmit))
-    }
-
-    fn send_fanout(&self, fanout: &mut Fanout) -> io::Result<()> {
-        if fanout.is_empty() { Ok(()) } else { self.write(|| fanout.send(self.socket.as_fd())) }
-    }
-
-    /// As a new task, this runs after those of the other connections that are about to send.
-    async fn send_fanout_soon(self: Arc<Self>) {
-        while self.send_fanout(&mut self.fanout.locked()).is_err() {
-            if self.socket.writable().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    fn write(&self, attempt: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let sent = self.socket.try_io(Interest::WRITABLE, attempt);
-        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.is_full.store(true, Ordering::Relaxed);
-        }
-        sent
-    }
-
-    /// Sends a burst and empties it. If the socket is full, the burst stays as it is.
-    fn send_burst(&self, burst: &mut Burst) -> io::Result<()> {
-        if let Some(transmit) = burst.transmit() {
-            self.send(&transmit)?;
-            burst.clear();
-        }
-        Ok(())
-    }
-
-    /// Sends the burst once quinn has had its turn, in case nothing else has sent it by then.
-    async fn send_burst_soon(self: Arc<Self>) {
-        yield_now().await;
-        while self.send_burst(&mut self.burst.locked()).is_err() {
-            if self.socket.writable().await.is_err() {
-                return;
-            }
-        }
+    /// What does not fit into the socket is dropped, as by a router.
+    fn send_or_drop(&self, transmit: &udp::Transmit<'_>) {
+        let _ = self.state.send((&self.socket).into(), transmit);
     }
 }
 
-impl AsyncUdpSocket for Datagrams {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(WritableWaiter { socket: self, writable: None })
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.divert(transmit) {
-            return Ok(());
-        }
-        let burst = &mut *self.burst.locked();
-        if burst.transmit().is_some() && burst.try_add(transmit) {
-            if !burst::is_full(transmit) {
-                // If the socket is full, the burst's task tries again.
-                let _ = self.send_burst(burst);
-            }
-            return Ok(());
-        }
-        self.send_burst(burst)?;
-        let fanout = &mut *self.fanout.locked();
-        let is_first = fanout.is_empty();
-        if fanout.try_add(transmit) {
-            if is_first && let Some(this) = self.this.upgrade() {
-                tokio::spawn(this.send_fanout_soon());
-            }
-            return Ok(());
-        }
-        self.send_fanout(fanout)?;
-        match self.this.upgrade() {
-            Some(this) if burst.try_add(transmit) => {
-                tokio::spawn(this.send_burst_soon());
-                Ok(())
-            }
-            _ => self.send(transmit),
-        }
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        buffers: &mut [IoSliceMut<'_>],
-        metas: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let unwrapped = self.receive_unwrapped(buffers, metas);
-        if unwrapped > 0 {
-            return Poll::Ready(Ok(unwrapped));
-        }
-        let capacity = buffers.len().min(metas.len()).min(BATCH_SIZE);
-        loop {
-            ready!(self.socket.poll_recv_ready(cx))?;
-            let mut received = None;
-            // Receive errors are ignored: they only report that an earlier packet was
-            // undeliverable.
-            let _ = self.socket.try_io(Interest::READABLE, || {
-                let count = self.state.recv((&self.socket).into(), buffers, metas)?;
-                received = Some(count);
-                // `WouldBlock` makes the runtime wait until more packets are reported.
-                if count < capacity { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
-            });
-            if let Some(count) = received {
-                self.sort_out_wrapped(buffers, &mut metas[..count]);
-                return Poll::Ready(Ok(count));
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.state.may_fragment()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments().min(TRANSMIT_PACKETS_MAX)
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
-    }
-}
-
-type WritableFuture = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
-
-/// Waits until the socket can send again, for one connection.
-struct WritableWaiter {
-    socket: Arc<Datagrams>,
-    writable: Option<WritableFuture>,
-}
-
-impl UdpPoller for WritableWaiter {
-    fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, writable } = &mut *self;
-        // quinn asks before each packet, and usually the socket has room.
-        if writable.is_none() && !socket.is_full.load(Ordering::Relaxed) {
-            return Poll::Ready(Ok(()));
-        }
-        let future = writable.get_or_insert_with(|| {
-            let socket = Arc::clone(socket);
-            Box::pin(async move { socket.socket.writable().await })
-        });
-        let result = ready!(future.as_mut().poll(cx));
-        *writable = None;
-        socket.is_full.store(false, Ordering::Relaxed);
-        Poll::Ready(result)
-    }
-}
-
-impl fmt::Debug for WritableWaiter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WritableWaiter")
-            .field("is_waiting", &self.writable.is_some())
-            .finish_non_exhaustive()
+#[inline]
+fn for_socket<'a>(transmit: &Transmit, bytes: &'a [u8]) -> udp::Transmit<'a> {
+    udp::Transmit {
+        destination: transmit.destination,
+        ecn: transmit.ecn.and_then(|ecn| udp::EcnCodepoint::from_bits(ecn as u8)),
+        contents: &bytes[..transmit.size],
+        segment_size: transmit.segment_size,
+        src_ip: transmit.src_ip,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quinn::udp::EcnCodepoint;
     use std::future::poll_fn;
     use std::net::Ipv4Addr;
     use std::time::Duration;
     use tokio::time::timeout;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    fn open() -> (Datagrams, SocketAddr) {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = socket.local_addr().unwrap();
+        (Datagrams::new(socket, AddressBook::default()).unwrap(), address)
+    }
 
-    /// The number of packets that one receive call returns, with buffers for `capacity` packets.
-    async fn received(socket: &dyn AsyncUdpSocket, capacity: usize) -> usize {
-        let mut bytes = vec![[0; 64]; capacity];
-        let mut metas = vec![RecvMeta::default(); capacity];
-        let receive = poll_fn(|cx| {
-            let mut buffers: Vec<_> = bytes.iter_mut().map(|one| IoSliceMut::new(one)).collect();
-            socket.poll_recv(cx, &mut buffers, &mut metas)
+    async fn receive(socket: &mut Datagrams, count: usize) -> Vec<Vec<u8>> {
+        let mut packets = Vec::new();
+        let all = poll_fn(|context| {
+            let mut keep = |packet: ReceivedPacket<'_>| {
+                packets.push(packet.bytes.to_vec());
+                None
+            };
+            while socket.receive(context, &mut keep) {}
+            if packets.len() < count { Poll::Pending } else { Poll::Ready(()) }
         });
-        timeout(PATIENCE, receive).await.expect("packets are reported").unwrap()
+        timeout(Duration::from_secs(20), all).await.expect("all packets are reported");
+        packets
     }
 
     #[tokio::test]
     async fn all_packets_are_received() {
-        let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        let at = ours.local_addr().unwrap();
-        ours.set_nonblocking(true).unwrap();
-        let socket = LaneRuntime(AddressBook::default()).wrap_udp_socket(ours).unwrap();
-        for _ in 0..3 {
-            // More packets than one call can return, followed by one that arrives alone.
-            for packet in 0..7_u8 {
-                theirs.send_to(&[packet; 9], at).unwrap();
+        let (mut ours, at) = open();
+        let theirs = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        // More than one call can return, and then one that arrives alone.
+        for count in [RECEIVED_MAX + 3, 1, RECEIVED_MAX, 1] {
+            let packets: Vec<_> = (0..count).map(|number| vec![number as u8; 9]).collect();
+            for packet in &packets {
+                theirs.send_to(packet, at).unwrap();
             }
-            let mut found = 0;
-            while found < 7 {
-                found += received(&*socket, 4).await;
-            }
-            theirs.send_to(b"alone", at).unwrap();
-            assert_eq!((found, received(&*socket, 4).await), (7, 1));
+            assert_eq!(receive(&mut ours, count).await, packets);
         }
     }
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs segmentation offload")]
-    async fn packets_arrive_in_order_even_if_none_follow_a_burst_on_linux() {
-        let [ours, theirs] = [0, 1].map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
-        theirs.set_nonblocking(true).unwrap();
-        let theirs = tokio::net::UdpSocket::from_std(theirs).unwrap();
-        let socket = Datagrams::new(ours, AddressBook::default()).unwrap();
-        socket.socket.writable().await.unwrap();
-        let destination = theirs.local_addr().unwrap();
+    async fn single_packets_and_runs_arrive_in_order_on_linux() {
+        let [(mut ours, _), (mut theirs, destination)] = [open(), open()];
+        let longest = ours.packets_per_call(1400);
         let mut packets = Vec::new();
-        let full = TRANSMIT_PACKETS_MAX;
         for (number, (count, bytes)) in
-            (0..).zip([(full, 90), (1, 95), (full, 90), (1, 9), (full, 90)])
+            (0..).zip([(1, 95), (longest, 1400), (1, 9), (2, 90), (1, 5)])
         {
-            let contents = &vec![number; count * bytes];
-            let segment_size = (count > 1).then_some(bytes);
+            let contents = vec![number; count * bytes];
+            packets.extend(contents.chunks(bytes).map(<[u8]>::to_vec));
             let transmit = Transmit {
                 destination,
                 ecn: Some(EcnCodepoint::Ect0),
+                size: contents.len(),
+                segment_size: (count > 1).then_some(bytes),
                 src_ip: None,
-                contents,
-                segment_size,
             };
-            socket.try_send(&transmit).unwrap();
-            packets.extend(contents.chunks(bytes).map(<[u8]>::to_vec));
+            poll_fn(|context| ours.poll_room(context)).await;
+            let write = |buffer: &mut Vec<u8>| {
+                *buffer = contents;
+                Some(transmit)
+            };
+            ours.send(&mut Context::from_waker(std::task::Waker::noop()), write);
         }
-        for packet in packets {
-            let mut buffer = [0; 100];
-            let bytes = timeout(PATIENCE, theirs.recv(&mut buffer)).await.expect("it is sent");
-            assert_eq!(buffer[..bytes.unwrap()], packet);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_full_socket_is_waited_for_once() {
-        let ours = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        ours.set_nonblocking(true).unwrap();
-        let socket = Datagrams::new(ours, AddressBook::default()).unwrap();
-        socket.is_full.store(true, Ordering::Relaxed);
-        let mut pollers = [0, 1].map(|_| Arc::clone(&socket).create_io_poller());
-        for poller in &mut pollers {
-            let writable = poll_fn(|cx| poller.as_mut().poll_writable(cx));
-            timeout(PATIENCE, writable).await.expect("the socket is writable").unwrap();
-            assert!(!socket.is_full.load(Ordering::Relaxed));
-        }
+        poll_fn(|context| ours.poll_flush(context)).await;
+        assert_eq!(receive(&mut theirs, packets.len()).await, packets);
     }
 }

@@ -16,10 +16,11 @@
 //! cluster's secret. The handler decides whether to answer.
 
 mod addresses;
-mod burst;
 mod certificate;
+mod connection;
 mod datagrams;
 mod detours;
+mod endpoint;
 mod fanout;
 mod handshake;
 mod link;
@@ -29,6 +30,7 @@ mod refusal;
 mod registry;
 mod renewal;
 mod run;
+mod streams;
 mod transport;
 mod trust;
 
@@ -38,22 +40,26 @@ pub use link::{Link, SendRefused};
 pub use liveness::{LIVENESS_UNPROVEN_MAX, ProcessWatch};
 pub use refusal::LinkRefusal;
 pub use renewal::PeerCertificates;
-pub use run::LINK_PIECE_BYTES;
+pub use streams::LINK_PIECE_BYTES;
 pub use transport::{PEER_IDLE_MS, WIDE_WINDOW_BYTES};
 
 use certificate::Proof;
+use endpoint::Endpoint;
 use purpose::LinkPurpose;
 use registry::{DialledBy, PeerRegistry, Target, Wakeup};
 use ringcached_ring::NodeId;
 use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
+use std::cell::RefCell;
+use std::future::poll_fn;
 use std::net::{SocketAddr, UdpSocket};
+use std::panic::resume_unwind;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_local;
+use tokio::task::{JoinError, spawn_local};
 use tokio::time::timeout;
 
 /// Milliseconds that a stopping node gives its peers to read its last messages.
@@ -222,15 +228,26 @@ struct LaneShared {
     registry: PeerRegistry,
     /// The generation of this node, which grows when the node rejoins.
     generation: AtomicU64,
-    /// The current certificate, with the client configuration made from it.
+    /// The current certificate, with the configurations made from it.
     credentials: watch::Sender<Credentials>,
-    /// Set when the lane starts to run.
-    endpoint: OnceLock<quinn::Endpoint>,
+    /// Tells the lane to end. It has a receiver for as long as it runs.
+    is_closing: watch::Sender<bool>,
 }
 
 struct Credentials {
     certificate: NodeCertificate,
     client: quinn::ClientConfig,
+    server: Arc<quinn::ServerConfig>,
+}
+
+impl Credentials {
+    fn new(certificate: &NodeCertificate, config: &LaneConfig) -> Self {
+        Self {
+            certificate: certificate.clone(),
+            client: transport::client_config(certificate, config),
+            server: Arc::new(transport::server_config(certificate, config)),
+        }
+    }
 }
 
 impl LaneShared {
@@ -241,6 +258,10 @@ impl LaneShared {
 
     fn client(&self) -> quinn::ClientConfig {
         self.credentials.borrow().client.clone()
+    }
+
+    fn server(&self) -> Arc<quinn::ServerConfig> {
+        Arc::clone(&self.credentials.borrow().server)
     }
 
     fn proof(&self) -> Proof {
@@ -263,14 +284,13 @@ impl LaneLinks {
             return Err(io::Error::other("the name of the node or of the cluster is too long"));
         }
         let socket = transport::socket(config.listen, config.socket_buffer_bytes)?;
-        let client = transport::client_config(&config.certificate, &config);
-        let credentials = Credentials { certificate: config.certificate.clone(), client };
+        let credentials = Credentials::new(&config.certificate, &config);
         let shared = Arc::new(LaneShared {
             address: socket.local_addr()?,
             registry: PeerRegistry::default(),
             generation: AtomicU64::new(config.hello.generation),
             credentials: watch::Sender::new(credentials),
-            endpoint: OnceLock::new(),
+            is_closing: watch::Sender::new(false),
             config,
         });
         let (dials, receiver) = mpsc::unbounded_channel();
@@ -335,14 +355,7 @@ impl LaneLinks {
     /// Uses another certificate from now on. Existing links stay, unless their node has no
     /// certificate that this one still accepts.
     pub fn renew(&self, certificate: &NodeCertificate) {
-        let config = &self.shared.config;
-        let client = transport::client_config(certificate, config);
-        let credentials = Credentials { certificate: certificate.clone(), client };
-        self.shared.credentials.send_replace(credentials);
-        // An endpoint that is created later reads the new certificate itself.
-        if let Some(endpoint) = self.shared.endpoint.get() {
-            endpoint.set_server_config(Some(transport::server_config(certificate, config)));
-        }
+        self.shared.credentials.send_replace(Credentials::new(certificate, &self.shared.config));
     }
 
     /// Sets the generation that this node presents to peers, after it was declared down and
@@ -359,28 +372,22 @@ impl LaneLinks {
             for link in links {
                 link.until_finished().await;
             }
-            self.shared.close();
-            if let Some(endpoint) = self.shared.endpoint.get() {
-                endpoint.wait_idle().await;
-            }
+            self.close();
+            self.shared.is_closing.closed().await;
         };
         if timeout(Duration::from_millis(PEER_CLOSE_MS), closing).await.is_err() {
-            self.shared.close();
+            self.close();
         }
+    }
+
+    fn close(&self) {
+        self.shared.is_closing.send_replace(true);
     }
 }
 
 impl Drop for LaneLinks {
     fn drop(&mut self) {
-        self.shared.close();
-    }
-}
-
-impl LaneShared {
-    fn close(&self) {
-        if let Some(endpoint) = self.endpoint.get() {
-            endpoint.close(link::ENDED, refusal::STOPPING.as_bytes());
-        }
+        self.close();
     }
 }
 
@@ -398,28 +405,24 @@ impl Lane {
     /// When the runtime does not accept the socket.
     pub async fn run(self, handler: Rc<dyn PeerHandler>) -> io::Result<()> {
         let Self { shared, socket, mut dials } = self;
-        let endpoint = {
-            let credentials = shared.credentials.borrow();
-            let config = &shared.config;
-            let config =
-                LaneConfig { certificate: credentials.certificate.clone(), ..config.clone() };
-            let endpoint = transport::endpoint(&config, socket)?;
-            shared.endpoint.get_or_init(|| endpoint).clone()
-        };
-        let running = Rc::new(RunningLane { shared, endpoint: endpoint.clone(), handler });
-        let mut accept = spawn_local(run::accept(Rc::clone(&running)));
+        let mut is_closing = shared.is_closing.subscribe();
+        let endpoint = RefCell::new(Endpoint::new(&shared, socket)?);
+        let running = Rc::new(RunningLane { shared, endpoint, handler });
+        // It has a task of its own, so that a packet polls nothing else.
+        let mut driver = spawn_local(Rc::clone(&running).drive());
         loop {
             tokio::select! {
-                dial = dials.recv() => match dial {
-                    Some(dial) => drop(spawn_local(run::dial(Rc::clone(&running), dial))),
-                    None => break,
+                Some(dial) = dials.recv() => drop(spawn_local(run::dial(Rc::clone(&running), dial))),
+                _ = is_closing.wait_for(|&is_closing| is_closing) => break,
+                ended = &mut driver => match ended.map_err(JoinError::try_into_panic) {
+                    Err(Ok(panic)) => resume_unwind(panic),
+                    _ => return Ok(()),
                 },
-                _ = &mut accept => break,
             }
         }
-        running.shared.close();
-        let time_limit = Duration::from_millis(PEER_CLOSE_MS);
-        let _ = timeout(time_limit, endpoint.wait_idle()).await;
+        running.endpoint.borrow_mut().close();
+        let _ = timeout(Duration::from_millis(PEER_CLOSE_MS), &mut driver).await;
+        driver.abort();
         Ok(())
     }
 }
@@ -427,8 +430,15 @@ impl Lane {
 /// The state of a running lane.
 struct RunningLane {
     shared: Arc<LaneShared>,
-    endpoint: quinn::Endpoint,
+    endpoint: RefCell<Endpoint>,
     handler: Rc<dyn PeerHandler>,
+}
+
+impl RunningLane {
+    async fn drive(self: Rc<Self>) {
+        let accept = |accepted| drop(spawn_local(run::accept(Rc::clone(&self), accepted)));
+        poll_fn(|context| self.endpoint.borrow_mut().poll(context, &*self.handler, accept)).await;
+    }
 }
 
 impl fmt::Debug for Lane {

@@ -1,7 +1,7 @@
 //! A connection to one peer, with the outbox for its frames.
 //!
-//! Any thread appends frames to the outbox, under a lock that is held for nothing else. A task
-//! takes all frames at once and sends them. So a busy link sends many frames in one packet, and an
+//! Any thread appends frames to the outbox, under a lock that is held for nothing else. The lane's
+//! endpoint takes all frames at once and sends them. So a busy link sends many frames in one packet, and an
 //! idle link sends each frame at once.
 //!
 //! On the lanes of workers, frames with large values travel on a second stream of lower priority, so
@@ -9,15 +9,14 @@
 
 use crate::purpose::LinkPurpose;
 use bytes::Bytes;
-use quinn::VarInt;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
 use ringcached_wire::{FRAME_PREFIX_BYTES, knows_message};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use std::{fmt, mem};
-use tokio::sync::Notify;
 
 /// Maximum bytes of a link's send buffer that are kept between two bursts.
 const OUTBOX_KEPT_BYTES_MAX: usize = 256 << 10;
@@ -39,8 +38,10 @@ pub struct Link {
     frame_bytes_max: usize,
     outbox: Mutex<Outbox>,
     on_ready: Box<dyn Fn() + Send + Sync>,
-    large_ready: Notify,
-    connection: Option<quinn::Connection>,
+    /// None without a connection.
+    ip: Option<IpAddr>,
+    round_trip_ns: AtomicU64,
+    sent_bytes: AtomicU64,
     ended: OnceLock<Box<str>>,
 }
 
@@ -49,7 +50,7 @@ struct Outbox {
     bytes: Vec<u8>,
     /// Bytes that were taken from the outbox and are being sent.
     sending: usize,
-    /// Whether the sending task has been notified of the waiting bytes.
+    /// Whether the endpoint has been notified of the waiting bytes.
     announced: bool,
     /// The pieces of the frames with large values.
     large: Vec<Bytes>,
@@ -81,7 +82,7 @@ pub(crate) struct LinkParts {
     pub(crate) outbox_bytes_max: usize,
     pub(crate) frame_bytes_max: usize,
     pub(crate) on_ready: Box<dyn Fn() + Send + Sync>,
-    pub(crate) connection: Option<quinn::Connection>,
+    pub(crate) ip: Option<IpAddr>,
 }
 
 impl Link {
@@ -98,8 +99,9 @@ impl Link {
             frame_bytes_max: parts.frame_bytes_max,
             outbox: Mutex::default(),
             on_ready: parts.on_ready,
-            large_ready: Notify::new(),
-            connection: parts.connection,
+            ip: parts.ip,
+            round_trip_ns: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
             ended: OnceLock::new(),
         }
     }
@@ -124,7 +126,7 @@ impl Link {
             outbox_bytes_max,
             frame_bytes_max: outbox_bytes_max,
             on_ready: Box::new(on_ready),
-            connection: None,
+            ip: None,
         })
     }
 
@@ -169,28 +171,37 @@ impl Link {
     /// The addresses of the peer's lanes, in order. Only the first link to a node knows them.
     #[must_use]
     pub fn lanes(&self) -> Vec<SocketAddr> {
-        let Some(connection) = &self.connection else { return Vec::new() };
-        let ip = connection.remote_address().ip();
+        let Some(ip) = self.ip else { return Vec::new() };
         self.lanes.iter().map(|&port| SocketAddr::new(ip, port)).collect()
     }
 
     /// The address where the peer receives slot transfers, if the peer announced one.
     #[must_use]
     pub fn bulk(&self) -> Option<SocketAddr> {
-        let ip = self.connection.as_ref()?.remote_address().ip();
+        let ip = self.ip?;
         (self.bulk != 0).then(|| SocketAddr::new(ip, self.bulk))
     }
 
     /// The measured round-trip time. Zero for a link without a connection.
     #[must_use]
     pub fn round_trip(&self) -> Duration {
-        self.connection.as_ref().map_or(Duration::ZERO, quinn::Connection::rtt)
+        Duration::from_nanos(self.round_trip_ns.load(Ordering::Relaxed))
     }
 
     /// The bytes of all datagrams so far. Zero for a link without a connection.
     #[must_use]
     pub fn bytes_sent(&self) -> u64 {
-        self.connection.as_ref().map_or(0, |connection| connection.stats().udp_tx.bytes)
+        self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn record_traffic(&self, round_trip: Duration, sent_bytes: u64) {
+        self.round_trip_ns.store(round_trip.as_nanos() as u64, Ordering::Relaxed);
+        self.sent_bytes.store(sent_bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn frame_bytes_max(&self) -> usize {
+        self.frame_bytes_max
     }
 
     /// Appends the complete frames that `write` encodes to the outbox, and sends them soon. `write`
@@ -241,13 +252,13 @@ impl Link {
         }
         outbox.large.extend(pieces);
         outbox.large_bytes += bytes;
-        drop(outbox);
-        self.large_ready.notify_one();
+        self.announce(outbox);
         Ok(())
     }
 
     fn announce(&self, mut outbox: MutexGuard<'_, Outbox>) {
-        if !outbox.bytes.is_empty() && !mem::replace(&mut outbox.announced, true) {
+        let has_frames = !outbox.bytes.is_empty() || !outbox.large.is_empty();
+        if has_frames && !mem::replace(&mut outbox.announced, true) {
             drop(outbox);
             (self.on_ready)();
         }
@@ -312,9 +323,8 @@ impl Link {
     /// Ends the link: nothing is sent or received on it any more. The peer is told the reason. Only
     /// the first reason counts.
     pub fn end(&self, why: &str) {
-        let first = self.ended.set(why.into()).is_ok();
-        if let (true, Some(connection)) = (first, &self.connection) {
-            connection.close(ENDED, why.as_bytes());
+        if self.ended.set(why.into()).is_ok() && self.ip.is_some() {
+            (self.on_ready)();
         }
         let mut outbox = self.outbox.locked();
         outbox.bytes = Vec::new();
@@ -333,30 +343,23 @@ impl Link {
         self.ended.get().map(AsRef::as_ref)
     }
 
-    /// Waits for frames with large values, and takes their pieces. They count as waiting until
-    /// [`Link::large_sent`].
-    pub(crate) async fn next_large(&self) -> Vec<Bytes> {
-        self.large_ready.notified().await;
-        mem::take(&mut self.outbox.locked().large)
-    }
-
     pub(crate) fn large_sent(&self, bytes: usize) {
         self.outbox.locked().large_bytes -= bytes;
     }
 
-    /// Takes the waiting bytes and hands back the buffer of those sent before, for reuse.
-    pub(crate) fn swap_outgoing(&self, sent: &mut Vec<u8>) {
+    /// Takes the waiting bytes in exchange for the buffer of those that have been `sent`, unless they are only
+    /// piggybacked. The pieces of `large` frames count as waiting until [`Link::large_sent`].
+    pub(crate) fn swap_outgoing(&self, sent: &mut Vec<u8>, large: &mut Vec<Bytes>) {
         sent.clear();
         sent.shrink_to(OUTBOX_KEPT_BYTES_MAX);
         let mut outbox = self.outbox.locked();
-        mem::swap(&mut outbox.bytes, sent);
+        if mem::take(&mut outbox.announced) {
+            mem::swap(&mut outbox.bytes, sent);
+            large.append(&mut outbox.large);
+        }
         outbox.sending = sent.len();
-        outbox.announced = false;
     }
 }
-
-/// The QUIC error code of every close. The reason is sent as text.
-pub(crate) const ENDED: VarInt = VarInt::from_u32(1);
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -414,7 +417,7 @@ mod tests {
             link.piggyback(frame(96)).unwrap();
         }
         assert_eq!(woken(), 2);
-        link.swap_outgoing(&mut Vec::new());
+        link.swap_outgoing(&mut Vec::new(), &mut Vec::new());
         link.send(frame(6)).unwrap();
         assert_eq!(woken(), 3, "frames that have left hold nothing back");
     }
@@ -436,9 +439,9 @@ mod tests {
         let (link, _) = link(100);
         link.send(frame(76)).unwrap();
         let mut sending = Vec::new();
-        link.swap_outgoing(&mut sending);
+        link.swap_outgoing(&mut sending, &mut Vec::new());
         assert_eq!(link.send(frame(17)), Err(SendRefused));
-        link.swap_outgoing(&mut sending);
+        link.swap_outgoing(&mut sending, &mut Vec::new());
         link.send(frame(17)).unwrap();
     }
 

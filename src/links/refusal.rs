@@ -2,7 +2,7 @@
 
 use crate::certificate::Proof;
 use quinn::{ConnectionClose, ConnectionError, TransportErrorCode};
-use ringcached_wire::{FrameTooLong, HandshakeError, HandshakeRefusal};
+use ringcached_wire::HandshakeRefusal;
 use tokio_rustls::rustls::AlertDescription;
 
 /// The reason that a node gives for closing connections while it stops.
@@ -58,18 +58,6 @@ pub enum LinkRefusal {
     /// The peer does not answer, or the connection broke.
     #[error("unreachable: {0}")]
     Unreachable(Box<str>),
-}
-
-impl From<HandshakeError> for LinkRefusal {
-    fn from(_: HandshakeError) -> Self {
-        Self::Foreign
-    }
-}
-
-impl From<FrameTooLong> for LinkRefusal {
-    fn from(_: FrameTooLong) -> Self {
-        Self::Foreign
-    }
 }
 
 impl LinkRefusal {

@@ -3,14 +3,12 @@
 
 use crate::CALL_MS;
 use crate::LaneConfig;
-use crate::burst::{BURST_BYTES_MAX, TRANSMIT_PACKETS_MAX};
 use crate::certificate::NodeCertificate;
-use crate::datagrams::LaneRuntime;
 use crate::purpose::LinkPurpose;
 use quinn::congestion::CubicConfig;
 use quinn::{
-    AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint,
-    EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, ClientConfig, ConnectionId, ConnectionIdGenerator, EndpointConfig,
+    IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
 use ring::hmac::{HMAC_SHA256, Key};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -61,8 +59,6 @@ pub(crate) const WORKER_WINDOW_BYTES: u32 = 512 << 10;
 /// time than a kilobyte of its content. This fills a jumbo frame of 9,000 bytes over IPv6.
 const PACKET_BYTES_MAX: u16 = 8952;
 
-const _: () = assert!(TRANSMIT_PACKETS_MAX * PACKET_BYTES_MAX as usize <= BURST_BYTES_MAX);
-
 /// Packets that may wait for an acknowledgement. One that is sent alone costs both ends as much as a
 /// packet with data, so it should wait for the next request or reply. Eight large packets are a
 /// quarter of the initial window and eight small ones a twentieth, so the sender does not have to wait.
@@ -76,14 +72,8 @@ const ACK_DELAY: Duration = Duration::from_millis(10);
 /// them.
 const INITIAL_RTT: Duration = Duration::from_millis(30);
 
-/// Handshakes that may wait to be accepted, and the bytes buffered for each and for all. No peer
-/// sends data before its handshake is done.
-const INCOMING_MAX: usize = 1024;
-const INCOMING_BYTES: u64 = 16 << 10;
-const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
-
-/// Creates the QUIC endpoint for all connections of a socket, on the current runtime.
-pub(crate) fn endpoint(config: &LaneConfig, socket: UdpSocket) -> io::Result<Endpoint> {
+/// The configuration for all connections of a socket.
+pub(crate) fn endpoint_config(config: &LaneConfig) -> io::Result<EndpointConfig> {
     // The reset key belongs to the certificate and is not random. So a node that restarted at the
     // same address can tell its peers that their old connections are gone.
     let reset_key = Key::new(HMAC_SHA256, &config.certificate.reset_key);
@@ -92,8 +82,7 @@ pub(crate) fn endpoint(config: &LaneConfig, socket: UdpSocket) -> io::Result<End
     if config.hello.lane != 0 {
         quic.max_udp_payload_size(PACKET_BYTES_MAX).map_err(io::Error::other)?;
     }
-    let server = server_config(&config.certificate, config);
-    Endpoint::new(quic, Some(server), socket, Arc::new(LaneRuntime(config.addresses.clone())))
+    Ok(quic)
 }
 
 /// The configuration for dialling new connections.
@@ -109,12 +98,7 @@ pub(crate) fn client_config(certificate: &NodeCertificate, config: &LaneConfig) 
 /// The configuration for accepting new connections.
 pub(crate) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(Arc::clone(&certificate.server) as _);
-    server
-        .transport_config(Arc::new(transport(config)))
-        .migration(false)
-        .max_incoming(INCOMING_MAX)
-        .incoming_buffer_size(INCOMING_BYTES)
-        .incoming_buffer_size_total(INCOMING_BYTES_TOTAL);
+    server.transport_config(Arc::new(transport(config))).migration(false);
     server
 }
 
@@ -190,7 +174,7 @@ impl ConnectionIdGenerator for RandomIds {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use ringcached_credentials::Keyring;
     use ringcached_ring::{Layout, NodeId};
@@ -199,7 +183,7 @@ mod tests {
     use std::net::Ipv4Addr;
     use tokio::runtime::Builder;
 
-    fn config(lane: u16) -> LaneConfig {
+    pub(crate) fn config(lane: u16) -> LaneConfig {
         let cluster = "ringcached";
         let hello = Hello {
             versions: Versions::OURS,
@@ -225,7 +209,10 @@ mod tests {
         let config = config(lane);
         let open = || {
             let socket = socket(config.listen, config.socket_buffer_bytes).unwrap();
-            endpoint(&config, socket).unwrap()
+            let server = Some(server_config(&config.certificate, &config));
+            let runtime = Arc::new(quinn::TokioRuntime);
+            quinn::Endpoint::new(endpoint_config(&config).unwrap(), server, socket, runtime)
+                .unwrap()
         };
         let one = open();
         let other = open();

@@ -6,13 +6,10 @@
 //! connection, for which it needs a certificate that is accepted now.
 
 use crate::RunningLane;
-use crate::link::{ENDED, Link};
+use crate::connection::PeerConnection;
 use crate::refusal::LinkRefusal;
 use crate::run::{PEER_REDIAL_MS, connect};
-use quinn::Connection;
 use ringcached_wire::{Hello, LinkId};
-use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -20,37 +17,37 @@ use tokio::time::sleep;
 const ATTEMPTS: u32 = 3;
 
 /// The ID of the link on a connection, which is derived from the keys of that connection (RFC 5705).
-pub(crate) fn link_id(connection: &Connection) -> LinkId {
+pub(crate) fn link_id(connection: &PeerConnection) -> LinkId {
     let mut id = LinkId::default();
-    let exported = connection.export_keying_material(&mut id, b"ringcached link id", b"");
+    let exported =
+        connection.with_tls(|tls| tls.export_keying_material(&mut id, b"ringcached link id", b""));
     exported.expect("the handshake is over, and the ID is short");
     id
 }
 
 /// Checks the peer of a link after each renewal of this node's certificate. It does so at the start
 /// too, because the link's handshake may have begun before the last renewal.
-pub(crate) async fn watch(running: Rc<RunningLane>, link: Arc<Link>, connection: Connection) {
+pub(crate) async fn until_distrusted(
+    running: &RunningLane,
+    connection: &PeerConnection,
+) -> &'static str {
     let mut credentials = running.shared.credentials.subscribe();
     loop {
-        let is_trusted = credentials.borrow_and_update().certificate.trusts_peer_of(&connection);
-        if !is_trusted && !is_confirmed(&running, &connection).await {
-            return link.end("the node has no certificate that is still accepted");
+        let is_trusted = connection
+            .with_tls(|tls| credentials.borrow_and_update().certificate.trusts_peer_of(tls));
+        if !is_trusted && !is_confirmed(running, connection).await {
+            return "the node has no certificate that is still accepted";
         }
-        if credentials.changed().await.is_err() {
-            return;
-        }
+        credentials.changed().await.expect("the lane has the sender");
     }
 }
 
-async fn is_confirmed(running: &RunningLane, connection: &Connection) -> bool {
+async fn is_confirmed(running: &RunningLane, connection: &PeerConnection) -> bool {
     let confirms = Some(link_id(connection));
     let question = Hello { confirms, ..running.shared.hello(running.shared.config.hello.lane) };
     for attempt in 0..ATTEMPTS {
         match connect(running, connection.remote_address(), &question).await {
-            Ok(answer) => {
-                answer.connection.close(ENDED, b"");
-                return answer.theirs.confirms == confirms;
-            }
+            Ok(answer) => return answer.theirs.confirms == confirms,
             Err(LinkRefusal::Unreachable(_)) => {
                 sleep(Duration::from_millis(PEER_REDIAL_MS.start() << attempt)).await;
             }

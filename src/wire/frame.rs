@@ -67,9 +67,7 @@ impl Frames {
         let filled = self.end == self.bytes.len();
         self.move_to_front();
         let waiting = self.end;
-        if waiting == 0 && self.bytes.len() > READ_BYTES_MAX {
-            self.bytes = Vec::new();
-        }
+        self.shrink();
         // A buffer that the last read has filled is doubled. An unfinished frame gets as much space
         // again as has arrived of it, up to its end.
         let wanted = if filled { 2 * self.bytes.len() } else { self.bytes.len() };
@@ -89,14 +87,27 @@ impl Frames {
         self.end = (self.end + bytes).min(self.bytes.len());
     }
 
-    /// Appends bytes that are in other memory.
+    /// Frees the buffer if it has grown for a large frame, and all frames have been taken.
+    #[inline]
+    pub fn shrink(&mut self) {
+        if self.start == self.end && self.bytes.len() > READ_BYTES_MAX {
+            (self.bytes, self.start, self.end) = (Vec::new(), 0, 0);
+        }
+    }
+
+    /// Copies as many bytes as fit into the [`Frames::read_buffer`], and returns the rest.
+    pub fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let buffer = self.read_buffer();
+        let (part, rest) = bytes.split_at(buffer.len().min(bytes.len()));
+        buffer[..part.len()].copy_from_slice(part);
+        self.advance(part.len());
+        rest
+    }
+
+    /// Appends all of these bytes, however large the buffer has to grow.
     pub fn push(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let buffer = self.read_buffer();
-            let length = buffer.len().min(bytes.len());
-            buffer[..length].copy_from_slice(&bytes[..length]);
-            bytes = &bytes[length..];
-            self.advance(length);
+            bytes = self.fill(bytes);
         }
     }
 

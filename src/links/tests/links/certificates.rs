@@ -7,11 +7,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     date_time_ymd,
 };
+use ringcached_credentials::crypto_provider;
 use ringcached_links::{CaMode, IssuedCertificate, NodeCertificate, PeerFiles};
 use ringcached_ring::NodeId;
 use std::sync::Arc;
 use tempfile::TempDir;
-use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, RootCertStore};
@@ -86,7 +86,7 @@ impl Authority {
     ) -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();
-        rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        rustls::ClientConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .with_root_certificates(roots)

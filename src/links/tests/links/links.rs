@@ -1,6 +1,6 @@
 //! Links start, carry frames, end and start again.
 
-use crate::node::{DEADLINE, Node, NodeSpec, pair, send};
+use crate::node::{DEADLINE, FATAL_FRAME, Node, NodeSpec, pair, send};
 use ringcached_links::SendRefused;
 use ringcached_ring::NodeId;
 use ringcached_wire::{PROTOCOL_VERSION, append_frame};
@@ -200,6 +200,20 @@ fn a_full_outbox_refuses_and_does_not_grow() {
     two.events.resume();
     two.events.wait_until("frames are missing", |seen| seen.frames.len() == sent);
     one.talk_to(&two, b"and on");
+}
+
+#[test]
+fn a_panic_of_the_handler_ends_only_its_link() {
+    let (one, two) = pair();
+    let three = NodeSpec::of(3).start();
+    one.meet(&three);
+    three.meet(&one);
+    one.talk_to(&three, b"before");
+
+    send(&two.link(&one), FATAL_FRAME);
+    one.events.wait_until("the link goes on", |seen| seen.log.contains(&"unlinked 2.1".into()));
+    three.talk_to(&one, b"after");
+    assert_eq!(three.log(), ["linked 1.1"]);
 }
 
 #[test]

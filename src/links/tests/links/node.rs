@@ -17,6 +17,9 @@ use tokio::sync::oneshot;
 /// No step of these tests takes this long unless something is broken.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
+/// The frame that makes a node's handler panic.
+pub(crate) const FATAL_FRAME: &[u8] = b"fatal";
+
 /// All events of a node so far.
 #[derive(Default)]
 pub(crate) struct Events {
@@ -77,6 +80,7 @@ impl PeerHandler for EventLog {
     }
 
     fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
+        assert_ne!(frame, FATAL_FRAME, "this handler panics on purpose");
         let seen = self.seen();
         let mut seen = self.changed.wait_while(seen, |seen| seen.is_paused).unwrap();
         seen.frames.push((link.node(), frame.to_vec()));

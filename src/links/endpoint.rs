@@ -1,0 +1,376 @@
+//! Drives all QUIC connections of a lane from one task.
+//!
+//! quinn's own drivers pass a packet through four tasks and a channel on its way in, and through three tasks on
+//! its way out. On a thread that has just woken up, each of them is a series of cache misses, and together they cost
+//! more than the request in the packet. So this drives quinn's state machines directly: one turn reads the socket,
+//! gives the frames to the handler, and sends what that has produced.
+
+use crate::connection::{ConnectionState, PeerConnection};
+use crate::datagrams::{Datagrams, ReceivedPacket};
+use crate::purpose::LinkPurpose;
+use crate::refusal::STOPPING;
+use crate::{LaneShared, PeerHandler, transport};
+use quinn_proto::{ConnectError, ConnectionHandle, DatagramEvent, EndpointEvent, Incoming};
+use ringcached_sync::Locked;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::net::{SocketAddr, UdpSocket};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+use std::{io, mem};
+use tokio::task::yield_now;
+use tokio::time::{Sleep, sleep_until};
+
+/// Maximum peer connections in their handshake. When a large cluster starts at once, all its nodes
+/// get through within seconds. Unknown clients can hold only a few megabytes.
+const PEER_HANDSHAKES_MAX: usize = 256;
+
+/// Number of handshakes in progress from which a new peer must first prove its address. The proof
+/// costs a round trip.
+const PEER_HANDSHAKES_BEFORE_RETRY: usize = 64;
+
+/// A connection gets this many calls to the kernel in one turn, so that a large value doesn't hold up the thread.
+const SENDS_PER_TURN: usize = 3;
+
+/// Timeouts wait until the socket is empty, but for no more turns than this.
+const TURNS_BEFORE_TIMEOUTS: u32 = 16;
+
+/// The server name for TLS. The peer does not check it.
+const SERVER_NAME: &str = "node.ringcached";
+
+/// The socket of a lane, and the connections on it.
+pub(crate) struct Endpoint {
+    socket: Datagrams,
+    connections: ConnectionTable,
+    timer: Pin<Box<Sleep>>,
+    /// When the first timeout of any connection is due.
+    timeout: Option<Instant>,
+    /// Whether the other tasks have had their chance to add to the packets that are about to be sent.
+    has_yielded: bool,
+    /// The turns since the last look at the timeouts. Each has left input in the socket.
+    busy_turns: u32,
+}
+
+/// A connection that a peer has opened. It counts as being in its handshake until the permit is dropped.
+pub(crate) struct AcceptedPeer {
+    pub(crate) connection: PeerConnection,
+    pub(crate) permit: Rc<()>,
+}
+
+struct ConnectionTable {
+    lane: Arc<LaneShared>,
+    quic: quinn_proto::Endpoint,
+    /// Indexed by quinn's handles.
+    slots: Vec<Option<DrivenConnection>>,
+    /// The connections that have had input or a timeout, or may have output.
+    active: VecDeque<usize>,
+    signals: Arc<Mutex<RaisedSignals>>,
+    accepted: Vec<AcceptedPeer>,
+    permits: Rc<()>,
+    is_closed: bool,
+}
+
+struct DrivenConnection {
+    state: Rc<RefCell<ConnectionState>>,
+    timeout: Option<Instant>,
+    is_active: bool,
+}
+
+#[derive(Default)]
+struct RaisedSignals {
+    connections: Vec<usize>,
+    /// None while the endpoint's task is running, or has been woken.
+    waker: Option<Waker>,
+}
+
+/// Tells the endpoint, from any thread, that a connection has something to send.
+#[derive(Clone)]
+pub(crate) struct OutputSignal {
+    signals: Arc<Mutex<RaisedSignals>>,
+    connection: usize,
+}
+
+impl OutputSignal {
+    pub(crate) fn raise(&self) {
+        let mut signals = self.signals.locked();
+        signals.connections.push(self.connection);
+        if let Some(waker) = signals.waker.take() {
+            drop(signals);
+            waker.wake();
+        }
+    }
+}
+
+impl Endpoint {
+    pub(crate) fn new(lane: &Arc<LaneShared>, socket: UdpSocket) -> io::Result<Self> {
+        let socket = Datagrams::new(socket, lane.config.addresses.clone())?;
+        let config = Arc::new(transport::endpoint_config(&lane.config)?);
+        let quic =
+            quinn_proto::Endpoint::new(config, Some(lane.server()), !socket.may_fragment(), None);
+        let connections = ConnectionTable {
+            lane: Arc::clone(lane),
+            quic,
+            slots: Vec::new(),
+            active: VecDeque::new(),
+            signals: Arc::default(),
+            accepted: Vec::new(),
+            permits: Rc::default(),
+            is_closed: false,
+        };
+        let timer = Box::pin(sleep_until(Instant::now().into()));
+        Ok(Self { socket, connections, timer, timeout: None, has_yielded: false, busy_turns: 0 })
+    }
+
+    /// Begins the handshake with a peer.
+    pub(crate) fn connect(&mut self, to: SocketAddr) -> Result<PeerConnection, ConnectError> {
+        let table = &mut self.connections;
+        if table.is_closed {
+            return Err(ConnectError::EndpointStopping);
+        }
+        let to = self.socket.in_own_family(to).ok_or(ConnectError::InvalidRemoteAddress(to))?;
+        let (handle, quic) =
+            table.quic.connect(Instant::now(), table.lane.client(), to, SERVER_NAME)?;
+        Ok(table.insert(handle, quic))
+    }
+
+    /// Closes all connections, and refuses new ones.
+    pub(crate) fn close(&mut self) {
+        self.connections.is_closed = true;
+        for slot in self.connections.slots.iter().flatten() {
+            slot.state.borrow_mut().close(STOPPING);
+        }
+        self.connections.signals.locked().waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Takes one turn. It is ready once the endpoint is closed, and its peers have had the time to hear of that.
+    pub(crate) fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        handler: &dyn PeerHandler,
+        accept: impl FnMut(AcceptedPeer),
+    ) -> Poll<()> {
+        let table = &mut self.connections;
+        let mut has_output = table.take_signals();
+        let now = Instant::now();
+        // Input comes before timeouts, so that a pause of this thread doesn't look like lost packets.
+        let mut has_more = self.socket.receive(context, |packet| table.receive(packet, now));
+        table.accepted.drain(..).for_each(accept);
+        self.busy_turns = if has_more { (self.busy_turns + 1) % TURNS_BEFORE_TIMEOUTS } else { 0 };
+        if self.busy_turns == 0 && self.timeout.take_if(|timeout| now >= *timeout).is_some() {
+            table.handle_timeouts(now);
+        }
+        for slot in table.active.iter().filter_map(|&number| table.slots.get(number)?.as_ref()) {
+            slot.state.borrow_mut().handle_input(handler);
+        }
+        has_output |= table.take_signals();
+
+        // A packet costs several times as much as a request, so the tasks that are ready, and those whose sockets
+        // have input, may add their frames first. No timer is involved, so an idle thread goes on at once. The
+        // controller sends all that it has in one go anyway.
+        let coalesces = LinkPurpose::of(table.lane.config.hello.lane) != LinkPurpose::First;
+        self.has_yielded = has_output && coalesces && !self.has_yielded;
+        if !self.has_yielded {
+            has_more |= self.send(context).is_ready() && !self.connections.active.is_empty();
+            has_more |= self.poll_timer(context).is_ready();
+        }
+        let table = &self.connections;
+        if table.is_closed && table.quic.open_connections() == 0 {
+            return Poll::Ready(());
+        }
+        let mut signals = table.signals.locked();
+        if !self.has_yielded && !has_more && signals.connections.is_empty() {
+            signals.waker = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        drop(signals);
+        // Before tokio polls this task again, it runs all others that are ready, and polls the sockets.
+        pin!(yield_now()).poll(context)
+    }
+
+    /// Gives each active connection its turn. It is pending while the socket is full.
+    fn send(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Self { socket, connections: table, .. } = self;
+        let now = Instant::now();
+        let mut waiting = 0;
+        for _ in 0..table.active.len() {
+            let Some(number) = table.active.pop_front() else { break };
+            let Some(Some(slot)) = table.slots.get_mut(number) else { continue };
+            let mut state = slot.state.borrow_mut();
+            if !state.report_to(&mut table.quic, ConnectionHandle(number)) {
+                drop(state);
+                table.remove(number);
+                continue;
+            }
+            state.fill_streams();
+            // A full socket holds up only the packets. Links still end, and timeouts are still due.
+            let has_room = waiting == 0 && socket.poll_room(context).is_ready();
+            let is_done =
+                has_room && (0..SENDS_PER_TURN).any(|_| !state.send(socket, context, now));
+            waiting += usize::from(!has_room);
+            slot.timeout = state.timeout();
+            slot.is_active = !is_done || socket.is_full() || state.is_drained();
+            table.active.extend(slot.is_active.then_some(number));
+        }
+        // The connections that found no room are the first to get some.
+        table.active.rotate_right(waiting);
+        socket.poll_flush(context)
+    }
+
+    fn poll_timer(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let slots = self.connections.slots.iter().flatten();
+        let timeout = slots.filter_map(|slot| slot.timeout).min();
+        if mem::replace(&mut self.timeout, timeout) != timeout {
+            // A timer that is merely reset to a later time would still wake the thread at the earlier one.
+            self.timer.set(sleep_until(timeout.unwrap_or_else(Instant::now).into()));
+        }
+        match timeout {
+            // The runtime's timers only fire once a millisecond, and pacing asks for shorter waits.
+            Some(timeout) if timeout <= Instant::now() => Poll::Ready(()),
+            Some(_) => self.timer.as_mut().poll(context),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl ConnectionTable {
+    fn insert(
+        &mut self,
+        handle: ConnectionHandle,
+        quic: quinn_proto::Connection,
+    ) -> PeerConnection {
+        let signal = OutputSignal { signals: Arc::clone(&self.signals), connection: handle.0 };
+        signal.raise();
+        let state = Rc::new(RefCell::new(ConnectionState::new(quic, signal)));
+        self.slots.resize_with(self.slots.len().max(handle.0 + 1), || None);
+        self.slots[handle.0] =
+            Some(DrivenConnection { state: Rc::clone(&state), timeout: None, is_active: false });
+        PeerConnection::new(state)
+    }
+
+    /// Every turn looks at all slots, so the table shrinks again after a flood of connections.
+    fn remove(&mut self, number: usize) {
+        self.slots[number] = None;
+        while self.slots.pop_if(|slot| slot.is_none()).is_some() {}
+    }
+
+    #[inline]
+    fn activate(&mut self, number: usize) -> Option<&mut DrivenConnection> {
+        let slot = self.slots.get_mut(number)?.as_mut()?;
+        if !mem::replace(&mut slot.is_active, true) {
+            self.active.push_back(number);
+        }
+        Some(slot)
+    }
+
+    /// Activates the connections that have signalled, and returns whether there were any.
+    fn take_signals(&mut self) -> bool {
+        let mut signals = self.signals.locked();
+        signals.waker = None;
+        let has_any = !signals.connections.is_empty();
+        for number in signals.connections.drain(..) {
+            // The connection may be gone, or another may have its handle by now. That does no harm.
+            let slot = self.slots.get_mut(number).and_then(Option::as_mut);
+            let is_new = slot.is_some_and(|slot| !mem::replace(&mut slot.is_active, true));
+            self.active.extend(is_new.then_some(number));
+        }
+        has_any
+    }
+
+    /// Hands a packet to its connection. Returns the response if it has none.
+    fn receive(
+        &mut self,
+        packet: ReceivedPacket<'_>,
+        now: Instant,
+    ) -> Option<quinn_proto::Transmit> {
+        let ReceivedPacket { from, local_ip, ecn, bytes, response } = packet;
+        match self.quic.handle(now, from, local_ip, ecn, bytes, response)? {
+            DatagramEvent::ConnectionEvent(handle, event) => {
+                self.activate(handle.0)?.state.borrow_mut().handle_event(event);
+                None
+            }
+            DatagramEvent::NewConnection(incoming) => self.admit(incoming, now, response),
+            DatagramEvent::Response(transmit) => Some(transmit),
+        }
+    }
+
+    #[cold]
+    fn admit(
+        &mut self,
+        incoming: Incoming,
+        now: Instant,
+        response: &mut Vec<u8>,
+    ) -> Option<quinn_proto::Transmit> {
+        let handshakes = Rc::strong_count(&self.permits) - 1;
+        if self.is_closed || handshakes >= PEER_HANDSHAKES_MAX {
+            return Some(self.quic.refuse(incoming, response));
+        }
+        if handshakes >= PEER_HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
+            // A peer that answers the retry has proven its address.
+            return self.quic.retry(incoming, response).ok();
+        }
+        // The certificate may have been renewed since the endpoint was created.
+        match self.quic.accept(incoming, now, response, Some(self.lane.server())) {
+            // Its first packet has closed it. QUIC would keep it until the idle timeout, without a permit.
+            Ok((handle, quic)) if quic.is_closed() => {
+                self.quic.handle_event(handle, EndpointEvent::drained());
+                None
+            }
+            Ok((handle, quic)) => {
+                let connection = self.insert(handle, quic);
+                self.accepted.push(AcceptedPeer { connection, permit: Rc::clone(&self.permits) });
+                None
+            }
+            Err(error) => error.response,
+        }
+    }
+
+    fn handle_timeouts(&mut self, now: Instant) {
+        for number in 0..self.slots.len() {
+            let slot = self.slots[number].as_mut();
+            if slot.is_some_and(|slot| slot.timeout.take_if(|timeout| now >= *timeout).is_some())
+                && let Some(slot) = self.activate(number)
+            {
+                slot.state.borrow_mut().handle_timeout(now);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LaneLinks;
+    use bytes::{Bytes, BytesMut};
+
+    fn endpoint() -> Endpoint {
+        let (_, lane) = LaneLinks::bind(transport::tests::config(1)).unwrap();
+        Endpoint::new(&lane.shared, lane.socket).unwrap()
+    }
+
+    /// The number of connections that an endpoint keeps after the first packet of a client.
+    fn kept_after_first_packet(is_closed: bool) -> usize {
+        let mut client = endpoint().connections;
+        let mut server = endpoint().connections;
+        let now = Instant::now();
+        let from = server.lane.address;
+        let config = client.lane.client();
+        let (_, mut quic) = client.quic.connect(now, config, from, SERVER_NAME).unwrap();
+        if is_closed {
+            quic.close(now, 0_u32.into(), Bytes::new());
+        }
+        let mut packet = Vec::new();
+        assert!(quic.poll_transmit(now, 1, &mut packet).is_some());
+        let bytes = BytesMut::from(&packet[..]);
+        let response = &mut Vec::new();
+        server.receive(ReceivedPacket { from, local_ip: None, ecn: None, bytes, response }, now);
+        server.quic.open_connections()
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_its_first_packet_closes_is_not_kept() {
+        assert_eq!([false, true].map(kept_after_first_packet), [1, 0]);
+    }
+}
