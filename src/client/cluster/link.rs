@@ -134,9 +134,7 @@ impl LinkDriver<'_> {
             })
         })
         .await;
-        // The first yield ends the tasks that are ready, and polls the sockets. The second one handles the
-        // input that this poll found.
-        yield_now().await;
+        // Before tokio polls this task again, it runs those that are ready, and those whose sockets have input.
         yield_now().await;
     }
 

@@ -380,7 +380,9 @@ impl NodePeer {
             open.quiet_since = now;
         }
         let period_ms = if self.is_usable { PING_PERIOD_MS } else { UNUSABLE_PING_PERIOD_MS };
-        if open.quiet_since <= ago(QUIET_MS) || main.was_pinged_before(ago(period_ms)) {
+        // While all nodes are slow, a ping for each wait would only add to their load.
+        let quiet_ms = (open.tolerated_ms / 2).clamp(QUIET_MS, SILENT_MS);
+        if open.quiet_since <= ago(quiet_ms) || main.was_pinged_before(ago(period_ms)) {
             open.quiet_since = now;
             main.ping();
         }

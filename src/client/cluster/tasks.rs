@@ -8,6 +8,7 @@ use super::peer::{LinkKind, PING_PERIOD_MS};
 use crate::ClientError;
 use crate::node::ServerNode;
 use crate::ring::ClusterRing;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringcached_sync::Locked;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -103,10 +104,13 @@ impl ClusterClient {
                         info!("connected to {address} again");
                     }
                     pause = CONNECT_PAUSES[0];
+                    // The set has a waker of its own, so the requests on the main link don't poll the other.
+                    let mut bulk =
+                        FuturesUnordered::from_iter([self.serve_bulk_link(peer, &server)]);
                     tokio::select! {
                         biased;
                         why = link.run(&self, peer, LinkKind::Main) => why,
-                        why = self.serve_bulk_link(peer, &server) => why,
+                        Some(why) = bulk.next() => why,
                     }
                 }
                 Err(why) => why,
