@@ -19,6 +19,7 @@ use std::os::fd::AsFd;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 
 /// The most bytes that Linux takes in one call. It may join as many on their way in.
 const CALL_BYTES_MAX: usize = 65_507;
@@ -36,12 +37,15 @@ pub(crate) struct Datagrams {
     /// Packets that go after those of the fanout, and their bytes. They only stay here if the socket is full.
     run: Option<Transmit>,
     run_bytes: Vec<u8>,
+    /// Reports when a full socket has room. If the runtime always watched for that, every packet that has left
+    /// would wake the thread.
+    room: Option<AsyncFd<UdpSocket>>,
 }
 
 /// A socket with the offloads that the kernel offers.
 #[derive(Debug)]
 struct OffloadSocket {
-    socket: tokio::net::UdpSocket,
+    socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     is_ipv6: bool,
 }
@@ -64,11 +68,12 @@ impl Datagrams {
         let state = UdpSocketState::new((&socket).into())?;
         Ok(Self {
             fanout: Fanout::new(&socket)?,
-            socket: OffloadSocket { socket: socket.try_into()?, state, is_ipv6 },
+            socket: OffloadSocket { socket: watch(socket, Interest::READABLE)?, state, is_ipv6 },
             detours: Detours::new(book, u64::from_le_bytes(token.expose())),
             received: vec![0; RECEIVED_MAX * RECEIVE_BYTES].into(),
             run: None,
             run_bytes: Vec::new(),
+            room: None,
         })
     }
 
@@ -95,7 +100,7 @@ impl Datagrams {
         mut handle: impl FnMut(ReceivedPacket<'_>) -> Option<Transmit>,
     ) -> bool {
         let Self { socket, detours, received, .. } = self;
-        if !matches!(socket.socket.poll_recv_ready(context), Poll::Ready(Ok(()))) {
+        if !matches!(socket.socket.poll_read_ready(context), Poll::Ready(Ok(_))) {
             return false;
         }
         let mut metas = [RecvMeta::default(); RECEIVED_MAX];
@@ -135,7 +140,7 @@ impl Datagrams {
             pass_on(socket.in_own_family(from), None, Some(USUAL_MARK), packet[..].into());
         }
         socket.send_wrapped(detours);
-        matches!(socket.socket.poll_recv_ready(context), Poll::Ready(Ok(())))
+        matches!(socket.socket.poll_read_ready(context), Poll::Ready(Ok(_)))
     }
 
     /// Whether there is no room for more packets until the task has been woken.
@@ -173,23 +178,32 @@ impl Datagrams {
 
     /// Hands all packets to the kernel.
     pub(crate) fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Self { socket: OffloadSocket { socket, state, .. }, fanout, run, run_bytes, .. } = self;
-        while !fanout.is_empty() || run.is_some() {
-            // That only fails while the runtime shuts down.
-            if ready!(socket.poll_send_ready(context)).is_err() {
-                return Poll::Pending;
+        while !self.fanout.is_empty() || self.run.is_some() {
+            if let Some(room) = &self.room {
+                _ = ready!(room.poll_write_ready(context));
+                self.room = None;
             }
-            // And this only if the socket is full, which the next poll then waits for.
-            let _ = socket.try_io(Interest::WRITABLE, || {
-                fanout.send(socket.as_fd())?;
-                if let Some(transmit) = run {
-                    state.send((&*socket).into(), &for_socket(transmit, run_bytes))?;
+            if self.flush().is_err() {
+                let copy = self.socket.socket.get_ref().try_clone();
+                self.room = copy.and_then(|copy| watch(copy, Interest::WRITABLE)).ok();
+                // Without a free descriptor, the next packet or timeout brings another attempt.
+                if self.room.is_none() {
+                    return Poll::Pending;
                 }
-                *run = None;
-                Ok(())
-            });
+            }
         }
         Poll::Ready(())
+    }
+
+    /// It only fails if the socket is full.
+    fn flush(&mut self) -> io::Result<()> {
+        let OffloadSocket { socket, state, .. } = &self.socket;
+        self.fanout.send(socket.as_fd())?;
+        if let Some(transmit) = &self.run {
+            state.send(socket.into(), &for_socket(transmit, &self.run_bytes))?;
+        }
+        self.run = None;
+        Ok(())
     }
 }
 
@@ -209,8 +223,8 @@ impl OffloadSocket {
         let mut buffers: [_; RECEIVED_MAX] =
             array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
         let mut count = 0;
-        let _ = self.socket.try_io(Interest::READABLE, || {
-            count = self.state.recv((&self.socket).into(), &mut buffers, metas)?;
+        let _ = self.socket.try_io(Interest::READABLE, |socket| {
+            count = self.state.recv(socket.into(), &mut buffers, metas)?;
             // `WouldBlock` makes the runtime wait until more packets are reported.
             if count < RECEIVED_MAX { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
@@ -234,6 +248,15 @@ impl OffloadSocket {
     fn send_or_drop(&self, transmit: &udp::Transmit<'_>) {
         let _ = self.state.send((&self.socket).into(), transmit);
     }
+}
+
+/// Has the runtime report only these events of a socket.
+#[expect(
+    deprecated,
+    reason = "its successor is unsafe, because of descriptors that close early, and this one is owned"
+)]
+fn watch(socket: UdpSocket, events: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+    AsyncFd::with_interest(socket, events)
 }
 
 #[inline]
