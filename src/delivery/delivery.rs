@@ -14,7 +14,8 @@ use crate::{
     PendingList, RequestAnswer, RequestRouter, RequestSet, Route,
 };
 use ringcached_protocol::item::{
-    CLIENT_TIMEOUT_MIN, Failure, Op, Outcome, Request, StoreMode, Timestamp,
+    CLIENT_TIMEOUT_MIN, Failure, Op, Outcome, Request, StoreMode, Timestamp, WriteAttempt, WriteId,
+    WriteTag,
 };
 use smallvec::SmallVec;
 
@@ -74,20 +75,8 @@ pub enum Attempt {
         /// Whether a node has been sent it before.
         is_repeated: bool,
     },
-    /// A write that no node has executed.
-    First {
-        /// Its ID.
-        write: u64,
-        /// When it is sent.
-        sent_ms: u64,
-    },
-    /// A write that may have been executed.
-    Retry {
-        /// Its ID.
-        write: u64,
-        /// When its first attempt was sent.
-        first_sent_ms: u64,
-    },
+    /// The first attempt of a write, or a retry.
+    Write(WriteTag),
     /// The cleanup after another write.
     Cleanup(KeyCleanup),
 }
@@ -337,15 +326,17 @@ impl<S> Delivery<S> {
         if let Some(cleanup) = progress.cleanup {
             return Some(Attempt::Cleanup(cleanup));
         }
+        let id = WriteId(progress.write);
         let is_repeated = progress.sends > 0;
         progress.sends = progress.sends.saturating_add(1);
         Some(if request.reads() {
             Attempt::Read { is_repeated }
         } else if is_repeated {
-            Attempt::Retry { write: progress.write, first_sent_ms: progress.first_sent_ms }
+            let attempt = WriteAttempt::Retry { first_sent_ms: progress.first_sent_ms };
+            Attempt::Write(WriteTag { id, attempt })
         } else {
             progress.first_sent_ms = now_ms;
-            Attempt::First { write: progress.write, sent_ms: now_ms }
+            Attempt::Write(WriteTag { id, attempt: WriteAttempt::First { sent_ms: now_ms } })
         })
     }
 

@@ -1,7 +1,7 @@
 //! A bounded list of what has to be removed from the cluster: the items of failed writes, and flushed prefixes.
 
 use bincode::{Decode, Encode};
-use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::item::{Timestamp, WriteAttempt, WriteId, WriteTag};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -71,6 +71,17 @@ impl KeyCleanup {
     #[must_use]
     pub fn is_removal(self) -> bool {
         self.kind == CleanupKind::Removal
+    }
+
+    /// The tag for the delete that carries it out. A removal spares what is created from the given time on.
+    pub fn tag(self, created_before_ms: impl FnOnce() -> u64) -> WriteTag {
+        let attempt = match self.kind {
+            CleanupKind::Removal => {
+                WriteAttempt::Removal { created_before_ms: created_before_ms() }
+            }
+            CleanupKind::Undo { first_sent_ms } => WriteAttempt::Undo { first_sent_ms },
+        };
+        WriteTag { id: WriteId(self.write), attempt }
     }
 
     /// Whether it may be sent. If it overtook a write that can still be executed, it would leave that behind.

@@ -10,7 +10,7 @@ use ringcached_protocol::item::{FLUSH_AHEAD_MS, Key, Timestamp};
 use ringcached_store::Store;
 use ringcached_sync::Locked;
 use ringcached_telemetry::Clock;
-use ringcached_wire::{HandedRemoval, WriteAttempt, WriteId, WriteTag};
+use ringcached_wire::{HandedRemoval, WriteId, WriteTag};
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -129,14 +129,7 @@ impl PendingRemovals {
 
     /// The tag for the delete that carries a cleanup out.
     pub fn tag(&self, cleanup: KeyCleanup) -> WriteTag {
-        let attempt = match cleanup.kind {
-            CleanupKind::Removal => {
-                let created_before_ms = self.in_cluster(cleanup).unix_ms() + REMOVAL_MARGIN_MS;
-                WriteAttempt::Removal { created_before_ms }
-            }
-            CleanupKind::Undo { first_sent_ms } => WriteAttempt::Undo { first_sent_ms },
-        };
-        WriteTag { id: WriteId(cleanup.write), attempt }
+        cleanup.tag(|| self.in_cluster(cleanup).unix_ms() + REMOVAL_MARGIN_MS)
     }
 
     fn in_cluster(&self, cleanup: KeyCleanup) -> Timestamp {
@@ -268,6 +261,7 @@ mod tests {
     use crate::wiring::ReplicationParts;
     use ringcached_protocol::item::Version;
     use ringcached_ring::NodeId;
+    use ringcached_wire::WriteAttempt;
     use std::sync::atomic::AtomicU64;
 
     const START: Timestamp = Timestamp::from_unix_ms(START_MS);

@@ -44,9 +44,10 @@ pub use outbox::{
     HandOverOutbox, KeyChange, OUTBOX_ENTRIES_MAX, OUTBOX_TARGETS_MAX, OutboxEntries, OutboxEntry,
     OutboxReport, OutboxState, QueuedChange, SavedOutbox, TargetProgress,
 };
-pub use receipt::{EncodedReceipt, Receipt, WriteAttempt, WriteId, WriteTag};
+pub use receipt::{EncodedReceipt, Receipt};
 pub use removal::{HANDED_REMOVALS_MAX, HandedRemoval};
 pub use request::{ForwardedRequest, MirrorLease, MirrorRequest, MirrorTerms, Reply};
+pub use ringcached_protocol::item::{WriteAttempt, WriteId, WriteTag};
 pub use rings::{RingDecodeError, decode_rings, encode_rings};
 pub use sync::{ListedItem, NamedGaps, PrefixFlush, SYNC_ENTRIES_MAX};
 pub use version::{MESSAGES, PROTOCOL_VERSION, Versions, knows_message};

@@ -1,7 +1,7 @@
 //! The list in which a node that stops passes its pending removals on, to another node or to its warm
 //! file.
 
-use crate::receipt::WriteId;
+use crate::WriteId;
 use ringcached_protocol::item::{Key, Timestamp};
 use std::num::NonZeroU64;
 

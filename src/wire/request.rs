@@ -1,6 +1,6 @@
 //! Forwarded requests and their replies.
 
-use crate::receipt::WriteTag;
+use crate::WriteTag;
 use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};

@@ -12,7 +12,7 @@ use ringcached_links::CALL_MS;
 use ringcached_protocol::item::{Failure, Request, WantedValue};
 use ringcached_replication::{CopyTurn, FlashWait, PendingReplies, ReplyBuilder, Worker};
 use ringcached_ring::NodeId;
-use ringcached_wire::{Execute, ForwardedRequest, Reply, Role, WriteAttempt, WriteId, WriteTag};
+use ringcached_wire::{Execute, ForwardedRequest, Reply, Role, WriteAttempt, WriteTag};
 use smallvec::SmallVec;
 use std::mem;
 use std::pin::Pin;
@@ -385,16 +385,12 @@ fn begin_attempt(
         (Attempt::Read { .. }, _) => return None,
         (Attempt::Cleanup(cleanup), _) => worker.removals().tag(cleanup),
         (
-            Attempt::Retry { .. },
+            Attempt::Write(own),
             Some(WriteTag { id, attempt: WriteAttempt::Relayed { sent_ms } }),
-        ) => WriteTag { id, attempt: WriteAttempt::Retry { first_sent_ms: sent_ms } },
-        (_, Some(tag)) => tag,
-        (Attempt::First { write, sent_ms }, None) => {
-            WriteTag { id: WriteId(write), attempt: WriteAttempt::First { sent_ms } }
+        ) if own.attempt.is_retry() => {
+            WriteTag { id, attempt: WriteAttempt::Retry { first_sent_ms: sent_ms } }
         }
-        (Attempt::Retry { write, first_sent_ms }, None) => {
-            WriteTag { id: WriteId(write), attempt: WriteAttempt::Retry { first_sent_ms } }
-        }
+        (_, Some(tag)) | (Attempt::Write(tag), None) => tag,
     })
 }
 

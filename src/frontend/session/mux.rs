@@ -18,12 +18,11 @@ use ringcached_protocol::item::{
 };
 use ringcached_protocol::memcache::{BUFFERED_BODY_BYTES_MAX, Protocol, ReplyFormat, Step};
 use ringcached_protocol::mux::{
-    MuxAttempt, MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxResult,
-    MuxWrite, NodeLimits,
+    MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxResult, NodeLimits,
 };
 use ringcached_replication::{Dialect, REMOVAL_MARGIN_MS};
 use ringcached_store::{SharedValue, Store};
-use ringcached_wire::{WriteAttempt, WriteId, WriteTag};
+use ringcached_wire::{WriteAttempt, WriteTag};
 use std::mem;
 use std::num::NonZeroU32;
 use std::pin::Pin;
@@ -457,7 +456,7 @@ fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Outp
 /// A cleanup is a plain delete, whatever its frame says.
 #[inline]
 fn restrict_if_cleanup(item: &mut MuxItem<'_>) {
-    if let Some(MuxAttempt::Removal { .. } | MuxAttempt::Undo { .. }) =
+    if let Some(WriteAttempt::Removal { .. } | WriteAttempt::Undo { .. }) =
         item.write.map(|write| write.attempt)
     {
         item.op = Op::Delete(Delete::default());
@@ -520,21 +519,23 @@ fn format_of(item: &MuxItem<'_>) -> MuxFormat {
 
 /// Primaries set their clocks by the time at which a write was sent, so no client may name a later one than
 /// `now`.
-fn tag_of(MuxWrite { id, attempt }: MuxWrite, now: Timestamp) -> WriteTag {
+fn tag_of(WriteTag { id, attempt }: WriteTag, now: Timestamp) -> WriteTag {
     let now_ms = now.unix_ms();
     let attempt = match attempt {
-        MuxAttempt::First { sent_ms } => WriteAttempt::Relayed { sent_ms: sent_ms.min(now_ms) },
-        MuxAttempt::Retry { first_sent_ms } => {
+        WriteAttempt::First { sent_ms } | WriteAttempt::Relayed { sent_ms } => {
+            WriteAttempt::Relayed { sent_ms: sent_ms.min(now_ms) }
+        }
+        WriteAttempt::Retry { first_sent_ms } => {
             WriteAttempt::Retry { first_sent_ms: first_sent_ms.min(now_ms) }
         }
-        MuxAttempt::Removal { accepted_ms } => {
+        WriteAttempt::Removal { created_before_ms: accepted_ms } => {
             WriteAttempt::Removal { created_before_ms: accepted_ms.min(now_ms) + REMOVAL_MARGIN_MS }
         }
-        MuxAttempt::Undo { first_sent_ms } => {
+        WriteAttempt::Undo { first_sent_ms } => {
             WriteAttempt::Undo { first_sent_ms: first_sent_ms.min(now_ms) }
         }
     };
-    WriteTag { id: WriteId(id), attempt }
+    WriteTag { id, attempt }
 }
 
 fn cluster_now(client: ClientContext<'_>) -> Timestamp {

@@ -8,9 +8,11 @@ use futures_util::FutureExt;
 use ringcached_access::{RateLimits, RequestsPerS};
 use ringcached_delivery::{CleanupKind, CleanupList, KeyCleanup};
 use ringcached_links::Link;
-use ringcached_protocol::item::{Delete, Failure, Key, Op, Outcome, Response, Timestamp, Wanted};
+use ringcached_protocol::item::{
+    Delete, Failure, Key, Op, Outcome, Response, Timestamp, Wanted, WriteAttempt, WriteId, WriteTag,
+};
 use ringcached_protocol::memcache::{ItemRequest, StatsWriter};
-use ringcached_protocol::mux::{MuxAttempt, MuxItem, MuxRequest, MuxWrite};
+use ringcached_protocol::mux::{MuxItem, MuxRequest};
 use ringcached_replication::testing::{START_MS, parts_of, tick};
 use ringcached_replication::{Executor, Primary, ReplicationParts, Worker};
 use ringcached_ring::NodeId;
@@ -406,7 +408,10 @@ fn a_write_with_its_own_deadline_may_wait_for_a_node_that_has_just_resumed() {
         deadline_ms: resumed_ms + 400,
         clock_s: scene.parts.clock.now().unix_s(),
         room_bytes: 0,
-        write: Some(MuxWrite { id: 1, attempt: MuxAttempt::First { sent_ms: resumed_ms } }),
+        write: Some(WriteTag {
+            id: WriteId(1),
+            attempt: WriteAttempt::First { sent_ms: resumed_ms },
+        }),
         key: Key::new(key.as_bytes()).unwrap(),
         op: Op::Delete(Delete::default()),
         wanted: Wanted::NOTHING,

@@ -2,6 +2,7 @@
 //! operation does to an item. The operations cover all client protocols. The module has no state;
 //! the store manages the memory.
 
+mod attempt;
 mod encoding;
 mod expiry;
 mod key;
@@ -13,6 +14,7 @@ mod rules;
 mod uri;
 mod version;
 
+pub use attempt::{WriteAttempt, WriteId, WriteTag};
 pub use expiry::{Expiry, Timestamp, Ttl};
 pub use key::{HashedKey, KEY_BYTES_MAX, Key, KeyError};
 pub use meta::{LOCK_FLAGS, Meta, RecacheState};

@@ -12,7 +12,7 @@ mod reply;
 mod request;
 
 pub use reply::{MuxFormat, MuxMember, MuxReply, MuxResult, NodeLimits};
-pub use request::{FlushTiming, MuxAttempt, MuxFlush, MuxItem, MuxRequest, MuxWrite, ProxyFigures};
+pub use request::{FlushTiming, MuxFlush, MuxItem, MuxRequest, ProxyFigures};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::Writer;
@@ -111,6 +111,7 @@ impl Writer for HeadWriter<'_> {
 mod tests {
     use super::*;
     use crate::item::{Get, Key, Op, Response, Wanted};
+    use crate::item::{WriteAttempt, WriteId, WriteTag};
 
     fn get() -> MuxRequest<'static> {
         MuxRequest::Item(MuxItem {
@@ -119,7 +120,10 @@ mod tests {
             deadline_ms: 200,
             clock_s: 9,
             room_bytes: 100,
-            write: Some(MuxWrite { id: 5, attempt: MuxAttempt::Retry { first_sent_ms: 6 } }),
+            write: Some(WriteTag {
+                id: WriteId(5),
+                attempt: WriteAttempt::Retry { first_sent_ms: 6 },
+            }),
             key: Key::new(b"k").unwrap(),
             op: Op::Get(Get::default()),
             wanted: Wanted::VALUE,

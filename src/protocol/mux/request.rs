@@ -1,7 +1,7 @@
 //! The frames that a client sends. Times in milliseconds are by the node's clock of versions, which a
 //! client learns from [pongs](super::MuxReply::Pong).
 
-use crate::item::{Key, Op, Wanted};
+use crate::item::{Key, Op, Wanted, WriteTag};
 use bincode::{BorrowDecode, Encode};
 
 /// The head of a frame from a client.
@@ -47,48 +47,13 @@ pub struct MuxItem<'a> {
     /// A longer value is [postponed](super::MuxResult::Postponed).
     pub room_bytes: u32,
     /// Set unless the request only reads.
-    pub write: Option<MuxWrite>,
+    pub write: Option<WriteTag>,
     /// The item's key.
     pub key: Key<'a>,
     /// The operation, without its value.
     pub op: Op<'a>,
     /// What the response has to include.
     pub wanted: Wanted,
-}
-
-/// Names a write, and says why it is being sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct MuxWrite {
-    /// All attempts share it, and no other write of the key has the same lower 52 bits.
-    pub id: u64,
-    /// Which attempt this is.
-    pub attempt: MuxAttempt,
-}
-
-/// Why a write is being sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum MuxAttempt {
-    /// It has not been sent before.
-    First {
-        /// A time that the node's clock has reached already.
-        sent_ms: u64,
-    },
-    /// It may have been executed, and must not take effect twice.
-    Retry {
-        /// The time that the first attempt has named.
-        first_sent_ms: u64,
-    },
-    /// It has failed, and its key is to be removed. The operation is ignored.
-    Removal {
-        /// When the write was accepted, at the latest. Items that were created since are spared.
-        accepted_ms: u64,
-    },
-    /// It has failed, and the item that it has created or won is to be removed, if the receipts show one. It
-    /// must be past its deadline or answered. The operation is ignored.
-    Undo {
-        /// The time that the first attempt has named.
-        first_sent_ms: u64,
-    },
 }
 
 /// `flush_all` or `flush_prefix`.

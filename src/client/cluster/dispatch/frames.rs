@@ -8,11 +8,9 @@ use crate::cluster::peer::{
 };
 use crate::cluster::side::NodeView;
 use bytes::{Buf, Bytes, BytesMut};
-use ringcached_delivery::{Attempt, COPIED_VALUE_BYTES_MAX, CleanupKind, ReplyRoom, Value};
-use ringcached_protocol::item::{Timestamp, WantedValue};
-use ringcached_protocol::mux::{
-    InvalidFrame, MuxAttempt, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxWrite,
-};
+use ringcached_delivery::{Attempt, COPIED_VALUE_BYTES_MAX, ReplyRoom, Value};
+use ringcached_protocol::item::{Timestamp, WantedValue, WriteTag};
+use ringcached_protocol::mux::{InvalidFrame, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest};
 use ringcached_ring::{NODES_MAX, NodeId};
 
 /// A read gets this part of the memory that is left for values, within these bounds.
@@ -71,7 +69,8 @@ impl Dispatch {
                 continue;
             };
             self.counts.reads_hedged += u64::from(attempt == Attempt::Read { is_repeated: true });
-            self.counts.writes_retried += u64::from(matches!(attempt, Attempt::Retry { .. }));
+            self.counts.writes_retried +=
+                u64::from(matches!(attempt, Attempt::Write(tag) if tag.attempt.is_retry()));
             let requests = batch.requests();
             let request = batch.request_to_send(at.number);
             let room = room_of(&request, requests.room(at.number), now);
@@ -220,22 +219,13 @@ impl Dispatch {
 
 /// What a node has to know about an attempt, unless it only reads.
 #[inline]
-fn write_of(attempt: Attempt, clock: ClockOffset, history: ClockHistory) -> Option<MuxWrite> {
-    let (id, attempt) = match attempt {
+fn write_of(attempt: Attempt, clock: ClockOffset, history: ClockHistory) -> Option<WriteTag> {
+    let cleanup = match attempt {
         Attempt::Read { .. } => return None,
-        Attempt::First { write, sent_ms } => (write, MuxAttempt::First { sent_ms }),
-        Attempt::Retry { write, first_sent_ms } => (write, MuxAttempt::Retry { first_sent_ms }),
-        Attempt::Cleanup(cleanup) => match cleanup.kind {
-            CleanupKind::Removal => {
-                let accepted_ms = clock.latest(history.accepted(cleanup.at_ms));
-                (cleanup.write, MuxAttempt::Removal { accepted_ms })
-            }
-            CleanupKind::Undo { first_sent_ms } => {
-                (cleanup.write, MuxAttempt::Undo { first_sent_ms })
-            }
-        },
+        Attempt::Write(tag) => return Some(tag),
+        Attempt::Cleanup(cleanup) => cleanup,
     };
-    Some(MuxWrite { id, attempt })
+    Some(cleanup.tag(|| clock.latest(history.accepted(cleanup.at_ms))))
 }
 
 fn read_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeView, InvalidFrame> {

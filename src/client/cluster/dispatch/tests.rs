@@ -5,10 +5,10 @@ use crate::ring::{ClusterRing, sample_answer};
 use bytes::BytesMut;
 use ringcached_cluster::ClusterView;
 use ringcached_delivery::ReplyRoom;
-use ringcached_protocol::item::Response;
+use ringcached_protocol::item::{Response, WriteAttempt, WriteTag};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::{
-    FlushTiming, MuxAttempt, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxWrite,
+    FlushTiming, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
 };
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 
@@ -41,17 +41,17 @@ struct Arrival {
     link: LinkKind,
     number: u32,
     deadline_ms: u64,
-    write: Option<MuxWrite>,
+    write: Option<WriteTag>,
     flush: Option<FlushTiming>,
 }
 
 impl Arrival {
     fn is_removal(&self) -> bool {
-        matches!(self.write, Some(MuxWrite { attempt: MuxAttempt::Removal { .. }, .. }))
+        matches!(self.write, Some(WriteTag { attempt: WriteAttempt::Removal { .. }, .. }))
     }
 
     fn is_undo(&self) -> bool {
-        matches!(self.write, Some(MuxWrite { attempt: MuxAttempt::Undo { .. }, .. }))
+        matches!(self.write, Some(WriteTag { attempt: WriteAttempt::Undo { .. }, .. }))
     }
 }
 
@@ -302,13 +302,13 @@ fn a_write_whose_node_is_lost_is_retried_with_the_same_id() {
     let mut rig = Rig::new();
     let slot = rig.submit(INCR);
     let first = rig.arrival();
-    let Some(MuxWrite { id, attempt: MuxAttempt::First { sent_ms } }) = first.write else {
+    let Some(WriteTag { id, attempt: WriteAttempt::First { sent_ms } }) = first.write else {
         panic!("{first:?}");
     };
     rig.disconnect(first.node);
     let second = rig.arrival();
-    let attempt = MuxAttempt::Retry { first_sent_ms: sent_ms };
-    assert_eq!((second.node, second.write), (rig.owners()[1], Some(MuxWrite { id, attempt })));
+    let attempt = WriteAttempt::Retry { first_sent_ms: sent_ms };
+    assert_eq!((second.node, second.write), (rig.owners()[1], Some(WriteTag { id, attempt })));
     rig.answer(second, Outcome::NotFound);
     assert_eq!(rig.result(slot), "NotFound");
 }
@@ -572,7 +572,9 @@ fn a_set_that_fails_after_waiting_for_another_removes_that_ones_value() {
     rig.reply(second, MuxResult::Failed(Failure::Unacknowledged));
     rig.pass(TICK_MS);
     let attempt = rig.arrival().write.unwrap().attempt;
-    assert!(matches!(attempt, MuxAttempt::Removal { accepted_ms } if accepted_ms >= stored_ms));
+    assert!(
+        matches!(attempt, WriteAttempt::Removal { created_before_ms: accepted_ms } if accepted_ms >= stored_ms)
+    );
 }
 
 #[test]
