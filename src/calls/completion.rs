@@ -31,17 +31,7 @@ pub enum CallOutcome {
     PeerDown,
 }
 
-impl CallOutcome {
-    /// The replies, if the other node executed the requests.
-    #[inline]
-    #[must_use]
-    pub fn replies(&self) -> Option<&Replies> {
-        match self {
-            Self::Replied(replies) => Some(replies),
-            _ => None,
-        }
-    }
-}
+impl CallOutcome {}
 
 /// The outcomes of the calls of one batch, or of anything else that a task waits for. It wakes that
 /// task as soon as all have ended.

@@ -206,12 +206,6 @@ impl Members {
         })
     }
 
-    /// The number of known nodes.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.all.len()
-    }
-
     /// Whether no node is known.
     #[must_use]
     pub fn is_empty(&self) -> bool {

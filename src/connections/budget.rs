@@ -207,13 +207,6 @@ impl Credit {
         Self(Rc::new(CreditLine { budget: Arc::clone(budget), account: budget.own_account() }))
     }
 
-    /// The size of the whole budget.
-    #[must_use]
-    #[inline]
-    pub fn bytes(&self) -> usize {
-        self.0.budget.bytes
-    }
-
     /// The unreserved part of the budget, less the idle credit of other threads.
     /// [`Credit::reserve`] can get that too.
     #[must_use]

@@ -392,12 +392,6 @@ impl Drop for LaneLinks {
 }
 
 impl Lane {
-    /// The address that the lane listens on.
-    #[must_use]
-    pub fn local_addr(&self) -> SocketAddr {
-        self.shared.address
-    }
-
     /// Transfers data and reports it to the handler, until [`LaneLinks::stop`] is called. It has to
     /// run on a single-threaded runtime, where it spawns more tasks.
     ///

@@ -27,19 +27,8 @@ const PIGGYBACKED_BYTES_HIGH: usize = 8000;
 /// A connection to another node. A link that has ended is never reused: the next connection to that
 /// node is a new link.
 pub struct Link {
-    node: NodeId,
-    name: Box<str>,
-    generation: u64,
-    version: u16,
-    lane: u16,
-    lanes: Box<[u16]>,
-    bulk: u16,
-    outbox_bytes_max: usize,
-    frame_bytes_max: usize,
+    parts: LinkParts,
     outbox: Mutex<Outbox>,
-    on_ready: Box<dyn Fn() + Send + Sync>,
-    /// None without a connection.
-    ip: Option<IpAddr>,
     round_trip_ns: AtomicU64,
     sent_bytes: AtomicU64,
     ended: OnceLock<Box<str>>,
@@ -82,24 +71,15 @@ pub(crate) struct LinkParts {
     pub(crate) outbox_bytes_max: usize,
     pub(crate) frame_bytes_max: usize,
     pub(crate) on_ready: Box<dyn Fn() + Send + Sync>,
+    /// None without a connection.
     pub(crate) ip: Option<IpAddr>,
 }
 
 impl Link {
     pub(crate) fn new(parts: LinkParts) -> Self {
         Self {
-            node: parts.node,
-            name: parts.name,
-            generation: parts.generation,
-            version: parts.version,
-            lane: parts.lane,
-            lanes: parts.lanes,
-            bulk: parts.bulk,
-            outbox_bytes_max: parts.outbox_bytes_max,
-            frame_bytes_max: parts.frame_bytes_max,
+            parts,
             outbox: Mutex::default(),
-            on_ready: parts.on_ready,
-            ip: parts.ip,
             round_trip_ns: AtomicU64::new(0),
             sent_bytes: AtomicU64::new(0),
             ended: OnceLock::new(),
@@ -132,32 +112,33 @@ impl Link {
 
     /// Makes a [detached](Self::detached) link one of this lane.
     #[must_use]
-    pub fn on_lane(self, lane: u16) -> Self {
-        Self { lane, ..self }
+    pub fn on_lane(mut self, lane: u16) -> Self {
+        self.parts.lane = lane;
+        self
     }
 
     /// The id of the peer.
     #[must_use]
     pub fn node(&self) -> NodeId {
-        self.node
+        self.parts.node
     }
 
     /// The name of the peer.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        &self.parts.name
     }
 
     /// The generation of the peer, which is greater after every restart.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.generation
+        self.parts.generation
     }
 
     /// The protocol version that both nodes use.
     #[must_use]
     pub fn version(&self) -> u16 {
-        self.version
+        self.parts.version
     }
 
     /// The number of the link among those to the same node. Zero is the link for cluster control,
@@ -165,21 +146,21 @@ impl Link {
     /// link on which this node sends a slot transfer.
     #[must_use]
     pub fn lane(&self) -> u16 {
-        self.lane
+        self.parts.lane
     }
 
     /// The addresses of the peer's lanes, in order. Only the first link to a node knows them.
     #[must_use]
     pub fn lanes(&self) -> Vec<SocketAddr> {
-        let Some(ip) = self.ip else { return Vec::new() };
-        self.lanes.iter().map(|&port| SocketAddr::new(ip, port)).collect()
+        let Some(ip) = self.parts.ip else { return Vec::new() };
+        self.parts.lanes.iter().map(|&port| SocketAddr::new(ip, port)).collect()
     }
 
     /// The address where the peer receives slot transfers, if the peer announced one.
     #[must_use]
     pub fn bulk(&self) -> Option<SocketAddr> {
-        let ip = self.ip?;
-        (self.bulk != 0).then(|| SocketAddr::new(ip, self.bulk))
+        let ip = self.parts.ip?;
+        (self.parts.bulk != 0).then(|| SocketAddr::new(ip, self.parts.bulk))
     }
 
     /// The measured round-trip time. Zero for a link without a connection.
@@ -201,7 +182,7 @@ impl Link {
     }
 
     pub(crate) fn frame_bytes_max(&self) -> usize {
-        self.frame_bytes_max
+        self.parts.frame_bytes_max
     }
 
     /// Appends the complete frames that `write` encodes to the outbox, and sends them soon. `write`
@@ -236,7 +217,7 @@ impl Link {
     /// As [`Link::send`].
     pub fn send_large(&self, pieces: Vec<Bytes>) -> Result<(), SendRefused> {
         // What these links carry has to stay in order, and no client waits for it.
-        if LinkPurpose::of(self.lane) != LinkPurpose::Lane {
+        if LinkPurpose::of(self.parts.lane) != LinkPurpose::Lane {
             return self
                 .send(|frame| pieces.iter().for_each(|piece| frame.extend_from_slice(piece)));
         }
@@ -244,9 +225,9 @@ impl Link {
         let kind = pieces.iter().flatten().nth(FRAME_PREFIX_BYTES);
         let mut outbox = self.outbox.locked();
         if self.is_ended()
-            || kind.is_some_and(|&kind| !knows_message(self.version, kind))
-            || bytes > FRAME_PREFIX_BYTES + self.frame_bytes_max
-            || outbox.len() + bytes > self.outbox_bytes_max
+            || kind.is_some_and(|&kind| !knows_message(self.parts.version, kind))
+            || bytes > FRAME_PREFIX_BYTES + self.parts.frame_bytes_max
+            || outbox.len() + bytes > self.parts.outbox_bytes_max
         {
             return Err(SendRefused);
         }
@@ -260,7 +241,7 @@ impl Link {
         let has_frames = !outbox.bytes.is_empty() || !outbox.large.is_empty();
         if has_frames && !mem::replace(&mut outbox.announced, true) {
             drop(outbox);
-            (self.on_ready)();
+            (self.parts.on_ready)();
         }
     }
 
@@ -271,11 +252,11 @@ impl Link {
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<usize, SendRefused> {
         let before = outbox.bytes.len();
-        if self.is_ended() || outbox.len() >= self.outbox_bytes_max {
+        if self.is_ended() || outbox.len() >= self.parts.outbox_bytes_max {
             return Err(SendRefused);
         }
         write(&mut outbox.bytes);
-        let fits = outbox.len() <= self.outbox_bytes_max;
+        let fits = outbox.len() <= self.parts.outbox_bytes_max;
         if !fits || !self.accepts(&outbox.bytes[before..]) {
             outbox.bytes.truncate(before);
             outbox.bytes.shrink_to(OUTBOX_KEPT_BYTES_MAX);
@@ -288,11 +269,11 @@ impl Link {
     fn accepts(&self, mut bytes: &[u8]) -> bool {
         while let Some((prefix, rest)) = bytes.split_first_chunk::<FRAME_PREFIX_BYTES>() {
             let length = u32::from_le_bytes(*prefix) as usize;
-            if length > self.frame_bytes_max || length > rest.len() {
+            if length > self.parts.frame_bytes_max || length > rest.len() {
                 return false;
             }
             let (frame, behind) = rest.split_at(length);
-            if frame.first().is_some_and(|&kind| !knows_message(self.version, kind)) {
+            if frame.first().is_some_and(|&kind| !knows_message(self.parts.version, kind)) {
                 return false;
             }
             bytes = behind;
@@ -317,14 +298,14 @@ impl Link {
     /// The bytes that may wait to be sent.
     #[must_use]
     pub fn bytes_waiting_max(&self) -> usize {
-        self.outbox_bytes_max
+        self.parts.outbox_bytes_max
     }
 
     /// Ends the link: nothing is sent or received on it any more. The peer is told the reason. Only
     /// the first reason counts.
     pub fn end(&self, why: &str) {
-        if self.ended.set(why.into()).is_ok() && self.ip.is_some() {
-            (self.on_ready)();
+        if self.ended.set(why.into()).is_ok() && self.parts.ip.is_some() {
+            (self.parts.on_ready)();
         }
         let mut outbox = self.outbox.locked();
         outbox.bytes = Vec::new();
@@ -364,10 +345,10 @@ impl Link {
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link")
-            .field("node", &self.node)
-            .field("name", &self.name)
-            .field("lane", &self.lane)
-            .field("generation", &self.generation)
+            .field("node", &self.parts.node)
+            .field("name", &self.parts.name)
+            .field("lane", &self.parts.lane)
+            .field("generation", &self.parts.generation)
             .field("ended", &self.why_ended())
             .finish_non_exhaustive()
     }
@@ -455,7 +436,7 @@ mod tests {
     #[test]
     fn a_message_that_the_peer_does_not_know_is_not_sent() {
         let (link, _) = link(100);
-        let older = Link { version: 0, lane: 1, ..link };
+        let older = Link::new(LinkParts { version: 0, lane: 1, ..link.parts });
         let mut large = Vec::new();
         frame(6)(&mut large);
         assert_eq!(older.send_large(vec![large.into()]), Err(SendRefused));

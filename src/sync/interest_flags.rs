@@ -2,7 +2,7 @@
 
 use crate::atomic::{AtomicU64, Ordering, fence};
 
-/// Flags by which readers ask to hear of the next change of something.
+/// Up to 64 flags by which readers ask to hear of the next change of something.
 ///
 /// A reader [registers](Self::register) and then reads. A writer writes and then [takes](Self::take)
 /// the flag. Either the reader finds the change, or a writer finds the flag: of their two fences, one
@@ -11,9 +11,6 @@ use crate::atomic::{AtomicU64, Ordering, fence};
 pub struct InterestFlags(AtomicU64);
 
 impl InterestFlags {
-    /// The number of flags. They are numbered from zero.
-    pub const COUNT: usize = 64;
-
     /// Sets a flag. Call it before reading what the flag stands for.
     #[inline]
     pub fn register(&self, flag: usize) {

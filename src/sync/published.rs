@@ -107,14 +107,6 @@ impl<V> Subscriber<V> {
         &self.view
     }
 
-    /// The view that [`Subscriber::view`] returned last, unless a newer one is published.
-    #[inline]
-    #[must_use]
-    pub fn view_if_current(&self) -> Option<&V> {
-        let number = self.published.number.load(Ordering::Acquire);
-        (number == self.number).then_some(&*self.view)
-    }
-
     /// The view that [`Subscriber::view`] returned last.
     #[inline]
     #[must_use]

@@ -110,13 +110,6 @@ impl Watchers {
         self.wanted.load(Ordering::Relaxed) & topic as u8 != 0
     }
 
-    /// Whether there are watchers of any topic.
-    #[must_use]
-    #[inline]
-    pub fn is_watched(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed) != 0
-    }
-
     /// Adds a watcher; none if there are too many already.
     #[must_use]
     pub fn join(&self, topics: Topics) -> Option<Arc<Watcher>> {

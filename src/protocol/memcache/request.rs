@@ -111,13 +111,6 @@ impl<'a> ItemRequest<'a> {
         self.input
     }
 
-    /// The bytes before the value.
-    #[inline]
-    #[must_use]
-    pub fn head(&self) -> &'a [u8] {
-        &self.input[..self.head_len]
-    }
-
     /// Bytes that follow the head: the value, and its line end in the text protocol.
     #[inline]
     #[must_use]

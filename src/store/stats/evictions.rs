@@ -1,7 +1,7 @@
 //! Records evicted items while a client watches them.
 
 use crossbeam_queue::ArrayQueue;
-use ringcached_protocol::item::{Expiry, Meta};
+use ringcached_protocol::item::Meta;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,17 +18,6 @@ pub struct Evicted {
     pub meta: Meta,
     /// Bytes of memory that the item took.
     pub memory: usize,
-}
-
-impl Evicted {
-    /// The expiry in seconds since 1970, or -1 if the item never expires.
-    #[must_use]
-    pub fn expiry_s(&self) -> i64 {
-        match self.meta.expiry {
-            Expiry::Never => -1,
-            Expiry::At(second) => i64::from(second),
-        }
-    }
 }
 
 /// The last evicted items. They are recorded only while a client watches evictions.

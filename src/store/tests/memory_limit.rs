@@ -2,7 +2,7 @@
 
 use crate::StoreConfig;
 use crate::tests::{Random, TestCache, config, is_value_of, store, value_of};
-use ringcached_protocol::item::{HashedKey, Key, Outcome, StoreMode};
+use ringcached_protocol::item::{Expiry, HashedKey, Key, Outcome, StoreMode};
 use std::iter::repeat_n;
 
 const MEMORY: u64 = 16 << 20;
@@ -297,7 +297,7 @@ fn evictions_are_reported_only_on_request() {
     let evicted: Vec<_> = cache.store.take_evicted(false).collect();
     assert_eq!(evicted.len() as u64, cache.store.stats().evicted);
     assert!(evicted.iter().all(|one| cache.get(&one.key).is_none() && !one.meta.fetched));
-    assert_eq!(evicted[0].expiry_s(), -1);
+    assert_eq!(evicted[0].meta.expiry, Expiry::Never);
     (0..10_000).for_each(|other| {
         assert_eq!(cache.set(&key(number + other), &[b'x'; 500]), Outcome::Stored);
     });
