@@ -134,25 +134,26 @@ def argument_parser(description, sizes):
     return parser
 
 
-def arguments():
-    parser = argument_parser(__doc__, sizes="1,2,3,6,10")
+def arguments(description, sizes, quick_sizes, **defaults):
+    parser = argument_parser(description, sizes)
+    parser.set_defaults(**defaults)
     parser.add_argument(
         "--rounds", metavar="N", type=int, default=5, help="rounds of each size (default: 5)"
     )
     purpose = parser.add_mutually_exclusive_group()
-    purpose.add_argument("--quick", action="store_true", help="one short round of two small sizes")
+    purpose.add_argument("--quick", action="store_true", help="one short round with few nodes")
     purpose.add_argument(
         "--write", action="store_true", help="put the results into the README and the docs"
     )
     if parser.parse_args().quick:
-        parser.set_defaults(sizes="1,3", rounds=1, seconds=0.3)
+        parser.set_defaults(sizes=quick_sizes, rounds=1, seconds=0.3)
     options = parser.parse_args()
     options.load = measure.load_generator(options.ringcached)
     return options
 
 
 def main():
-    options = arguments()
+    options = arguments(__doc__, sizes="1,2,3,6,10", quick_sizes="1,3")
     script.require_installed(*(kind.program for kind in RIVALS))
     if options.write:
         measure.require_current(RIVALS)
