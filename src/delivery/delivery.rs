@@ -448,9 +448,17 @@ impl<S> Delivery<S> {
         let request = self.requests.request(number);
         let has_found_item =
             outcome == Outcome::Exists || outcome == Outcome::NotStored && may_take_lock(&request);
-        // A removal spares what its own write has left. That must not be something made from the old value.
-        let write = if request.op.discards_value() { progress.write } else { !progress.write };
-        let own = KeyCleanup::removal(write, progress.waited_until.unwrap_or(self.accepted));
+        // Another attempt may be on its way to the other side, which can execute it until the deadline.
+        let is_repeated = progress.sends > 1;
+        let at = if is_repeated {
+            self.deadline.at()
+        } else {
+            progress.waited_until.unwrap_or(self.accepted)
+        };
+        // A removal spares what its own write has left. That must not be something made from the old value, and this
+        // one stands for the later writes of the key too if it is due after them.
+        let is_spared = request.op.discards_value() && !is_repeated;
+        let own = KeyCleanup::removal(if is_spared { progress.write } else { !progress.write }, at);
         progress.cleanup.or((!has_found_item).then_some(own))
     }
 

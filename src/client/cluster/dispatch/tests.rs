@@ -475,6 +475,32 @@ fn what_was_written_on_a_minority_is_removed_on_the_majority_even_for_a_read_in_
 }
 
 #[test]
+fn a_write_that_was_repeated_on_a_minority_is_removed_elsewhere_once_no_attempt_can_be_executed() {
+    let mut rig = Rig::new();
+    (0..3).for_each(|node| rig.disconnect(node));
+    (3..5).for_each(|node| rig.tell_view(node, &[3, 4]));
+    rig.submit(SET);
+    let deadline_ms = rig.now.unix_ms() + SKEW_MS + DEADLINE_MS;
+    let first = rig.arrival();
+    rig.disconnect(first.node);
+    let second = rig.arrival();
+    rig.answer(second, Outcome::Stored);
+    rig.pass(TICK_MS);
+    rig.execute("delete k\r\n", Outcome::Deleted);
+
+    rig.connect(0, &[0, 1, 2]);
+    rig.pass(DEADLINE_MS - 2 * TICK_MS);
+    assert!(rig.arrived.is_empty(), "the first attempt could still follow a removal");
+    rig.pass(2 * TICK_MS);
+    let removal = rig.arrival().write.unwrap();
+    assert_ne!(removal.id, first.write.unwrap().id, "it would spare the item of that attempt");
+    let WriteAttempt::Removal { created_before_ms } = removal.attempt else {
+        panic!("{removal:?}")
+    };
+    assert!(created_before_ms >= deadline_ms);
+}
+
+#[test]
 fn a_failed_add_is_undone_and_its_key_is_blocked_until_then() {
     let mut rig = Rig::new();
     let slot = rig.submit(ADD);
