@@ -50,7 +50,7 @@ fn the_libraries_can_be_packaged() {
     let _ = fs::remove_dir_all(&workspace);
     fs::create_dir_all(&workspace).unwrap();
     let mut manifest = "[workspace]\nresolver = \"3\"\nmembers = [\"ringcached-*\"]\n".to_owned();
-    for library in ["ring", "protocol", "cluster", "sync", "client"] {
+    for library in ["ring", "protocol", "cluster", "sync", "delivery", "client"] {
         let folder = format!("ringcached-{library}-{}", env!("CARGO_PKG_VERSION"));
         let archive = target_folder().join(format!("package/{folder}.crate"));
         // Without `-m`, the files would have the archive's fixed date, and never be built again.
