@@ -31,8 +31,6 @@ pub enum CallOutcome {
     PeerDown,
 }
 
-impl CallOutcome {}
-
 /// The outcomes of the calls of one batch, or of anything else that a task waits for. It wakes that
 /// task as soon as all have ended.
 #[derive(Debug)]

@@ -456,9 +456,7 @@ fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Outp
 /// A cleanup is a plain delete, whatever its frame says.
 #[inline]
 fn restrict_if_cleanup(item: &mut MuxItem<'_>) {
-    if let Some(WriteAttempt::Removal { .. } | WriteAttempt::Undo { .. }) =
-        item.write.map(|write| write.attempt)
-    {
+    if item.write.is_some_and(|write| write.attempt.is_cleanup()) {
         item.op = Op::Delete(Delete::default());
         item.wanted = Wanted::NOTHING;
     }
