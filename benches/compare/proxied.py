@@ -6,7 +6,7 @@
 
 Each node is a host with packets of 1,500 bytes, and brings a proxy and 32 connections. All clients
 share their keys, which follow a Zipf distribution. A miss is followed by a write, and nothing is
-pipelined. The figures are for the servers and the proxies together.
+pipelined. The CPU time is that of the servers and the proxies together.
 
 The sides take turns, and ratios are computed within a round. Needs root or user namespaces.
 """
@@ -16,7 +16,7 @@ from functools import partial
 import measure
 import scale_out
 import sides
-from harness import ROOT, docs, network, script
+from harness import ROOT, docs, script
 from harness.script import markdown_table
 from measure import spread
 from rounds import CPU, Contender, Data, Row, Suite
@@ -65,18 +65,13 @@ def details(outcome):
 
 def main():
     options = scale_out.arguments(__doc__, sizes="3,10", quick_sizes="3", threads=1, seconds=2)
-    script.require_installed(*(kind.program for kind in RIVALS))
-    if options.write:
-        measure.require_current(RIVALS)
-    network.isolate()
-    hosts = network.create_hosts(max(options.sizes))
-    outcomes = {size: compare(options, hosts[:size]) for size in options.sizes}
+    outcomes = scale_out.compare_sizes(options, RIVALS, compare)
     pages = {"README.md": table(outcomes, summary), "docs/benchmarks.md": table(outcomes, details)}
     footer = docs.conditions(options.ringcached, RIVALS)
     print(table(outcomes, details), footer, sep="\n\n")
     if options.write:
-        for page, figures in pages.items():
-            measure.replace_figures(ROOT / page, "proxied.py", f"{figures}\n\n{footer}")
+        for page, results in pages.items():
+            measure.replace_figures(ROOT / page, "proxied.py", f"{results}\n\n{footer}")
 
 
 if __name__ == "__main__":

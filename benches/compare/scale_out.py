@@ -152,14 +152,19 @@ def arguments(description, sizes, quick_sizes, **defaults):
     return options
 
 
-def main():
-    options = arguments(__doc__, sizes="1,2,3,6,10", quick_sizes="1,3")
-    script.require_installed(*(kind.program for kind in RIVALS))
+def compare_sizes(options, rivals, compare_on):
+    """The outcomes of `compare_on(options, hosts)` for each size of cluster."""
+    script.require_installed(*(kind.program for kind in rivals))
     if options.write:
-        measure.require_current(RIVALS)
+        measure.require_current(rivals)
     network.isolate()
     hosts = network.create_hosts(max(options.sizes))
-    outcomes = {size: compare(options, hosts[:size]) for size in options.sizes}
+    return {size: compare_on(options, hosts[:size]) for size in options.sizes}
+
+
+def main():
+    options = arguments(__doc__, sizes="1,2,3,6,10", quick_sizes="1,3")
+    outcomes = compare_sizes(options, RIVALS, compare)
     image = f"![Line chart of CPU time per request as a cluster grows, relative to {BASELINE}]({PICTURE})"
     pages = {"README.md": image, "docs/benchmarks.md": details(outcomes)}
     footer = docs.conditions(options.ringcached, RIVALS)
