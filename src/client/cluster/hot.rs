@@ -1,4 +1,4 @@
-//! Finds the keys that are read so often, and written so rarely, that all nodes should answer for them.
+//! Finds the keys for which other nodes than the primary should answer.
 
 use ringcached_ring::KeyHash;
 
@@ -13,6 +13,9 @@ const READS_PER_NODE_MIN: u32 = 16;
 
 /// A key is hot if it causes this part of an average node's load.
 const SHARE_OF_A_NODE: u32 = 4;
+
+/// With skewed keys, this many cover most reads. They take 256 KiB.
+const HIT_SLOTS: usize = 1 << 17;
 
 /// Counts the recent reads of the most frequent keys.
 #[derive(Debug)]
@@ -54,6 +57,29 @@ impl HotReads {
         if *owner == key {
             *count = 0;
         }
+    }
+}
+
+/// The keys that have lately been read or written with a small value, so that a replica most likely has them too. Only those are worth
+/// sending to one, because it has to ask the primary about every miss.
+#[derive(Debug)]
+pub(super) struct RecentHits(Box<[u16]>);
+
+impl Default for RecentHits {
+    fn default() -> Self {
+        Self(vec![0; HIT_SLOTS].into())
+    }
+}
+
+impl RecentHits {
+    #[inline]
+    pub(super) fn record(&mut self, KeyHash(hash): KeyHash, is_hit: bool) {
+        self.0[hash as usize % HIT_SLOTS] = if is_hit { (hash >> 48) as u16 } else { 0 };
+    }
+
+    #[inline]
+    pub(super) fn contains(&self, KeyHash(hash): KeyHash) -> bool {
+        self.0[hash as usize % HIT_SLOTS] == (hash >> 48) as u16
     }
 }
 

@@ -1,11 +1,11 @@
 //! The nodes that a client knows, the side of them that it uses, and which of them gets a request.
 
-use super::hot::HotReads;
-use super::peer::{NodeContact, NodePeer, OpenContact};
+use super::hot::{HotReads, RecentHits};
+use super::peer::{LinkKind, NodeContact, NodePeer, OpenContact};
 use super::side::{NodeView, Sides};
 use crate::ring::ClusterRing;
 use ringcached_delivery::PeerId;
-use ringcached_protocol::item::Timestamp;
+use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_ring::{NodeId, ZoneId};
 use slab::Slab;
 use smallvec::SmallVec;
@@ -27,6 +27,7 @@ pub(super) struct NodePeers {
     usable: Vec<usize>,
     zone: Option<ZoneId>,
     hot: HotReads,
+    pub(super) hits: RecentHits,
     turn: usize,
 }
 
@@ -245,10 +246,13 @@ impl NodePeers {
 
     /// The best responsive peer for a request, apart from the `avoided` ones. Any node forwards what it
     /// cannot execute, so this only decides the cost.
+    ///
+    /// A packet costs several times as much as a request. So a read that is likely to hit goes to a replica if a packet
+    /// is about to leave for that one, and none for the primary.
     #[inline]
     pub(super) fn route(
         &mut self,
-        key: &[u8],
+        key: HashedKey<'_>,
         kind: RouteKind,
         avoided: &[PeerId],
     ) -> Option<usize> {
@@ -258,7 +262,7 @@ impl NodePeers {
         let mut in_zone = None;
         let mut first = None;
         if let Some(view) = self.ring.as_ref().map(ClusterRing::view) {
-            let hash = view.hash(key);
+            let hash = view.hash(key.bytes());
             match kind {
                 RouteKind::Read => is_hot = self.hot.count_read(hash, self.usable.len()),
                 RouteKind::Write => self.hot.count_write(hash),
@@ -266,12 +270,17 @@ impl NodePeers {
             }
             let zone = if kind == RouteKind::Read { self.zone } else { None };
             let serves = |&owner: &u16| view.roster().executes(owner);
+            let may_share = kind == RouteKind::Read && self.hits.contains(key.hash);
             for owner in view.read_owners(hash).iter().filter(serves) {
                 let Some(peer) = self.of_owner[usize::from(owner)].filter(is_fit) else { continue };
                 first = first.or(Some(peer));
                 if zone.is_none_or(|zone| view.roster().zone(owner) == zone) {
-                    in_zone = Some(peer);
-                    break;
+                    in_zone = in_zone.or(Some(peer));
+                    let link = &self.all[peer].links[LinkKind::Main as usize];
+                    if !may_share || link.has_unsent() && link.view.reads_replicas {
+                        in_zone = Some(peer);
+                        break;
+                    }
                 }
             }
             if is_hot && let Some(zone) = zone {

@@ -38,6 +38,7 @@ pub(super) struct NodeView {
     pub(super) clock_ms: u64,
     pub(super) has_majority: bool,
     pub(super) is_outdated: bool,
+    pub(super) reads_replicas: bool,
     pub(super) detection_ms: u64,
     pub(super) serving: BTreeMap<u64, Term>,
     /// The nodes that its writes go without, each with the last term that it may have had.

@@ -64,6 +64,7 @@ struct ToldView {
     fingerprints: [u64; 2],
     is_strict: bool,
     is_outdated: bool,
+    reads_replicas: bool,
 }
 
 /// A batch until it is ready, with the bytes that it holds.
@@ -198,6 +199,7 @@ impl MuxSession {
                 fingerprints: [view.fingerprint(), view.side().map_or(0, ClusterSide::fingerprint)],
                 is_strict: view.settings().strict_quorum,
                 is_outdated,
+                reads_replicas: client.worker().reads_all_replicas(),
             };
             if self.place.told_view.replace(told) != Some(told) {
                 write_view(view, told, cluster_now(client), out);
@@ -447,6 +449,7 @@ fn write_view(view: &ClusterView, told: ToldView, now: Timestamp, out: &mut Outp
         is_strict: told.is_strict,
         has_majority,
         is_outdated: told.is_outdated,
+        reads_replicas: told.reads_replicas,
         detection_ms: side.detection_time().as_millis() as u32,
     };
     head.write_head(body.len(), out.bytes());

@@ -34,6 +34,8 @@ pub enum MuxReply<'a> {
         has_majority: bool,
         /// Whether the node has stalled or stepped down, so that it may have missed changes.
         is_outdated: bool,
+        /// Whether it can answer reads from the memory of its replicas, and has a replica of every key that it owns.
+        reads_replicas: bool,
         /// How long a node takes to notice that it is cut off.
         detection_ms: u32,
     },

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use ringcached_calls::{CallOutcome, Completion, Rpc};
 use ringcached_cluster::{ClusterView, OnRing, ReadFrom};
 use ringcached_delivery::CleanupList;
-use ringcached_namespace::Copies;
+use ringcached_namespace::{Copies, NamespaceTable};
 use ringcached_protocol::item::{Failure, HashedKey, Key, Timestamp};
 use ringcached_recovery::{ClientHold, Exporter, Trust};
 use ringcached_remotes::Remotes;
@@ -55,6 +55,7 @@ pub struct Worker {
     hot_mirrors: HotMirrors,
     mirrors: Arc<Mirrors>,
     keeps_mirrors: bool,
+    reads_replicas: bool,
     namespaces: WorkerNamespaces,
     counters: Arc<Counters>,
     sampler: Sampler,
@@ -113,6 +114,7 @@ impl Worker {
             hot_mirrors: HotMirrors::new(&parts.mirrors),
             mirrors: Arc::clone(&parts.mirrors),
             keeps_mirrors: config.read_from == ReadFrom::Nearest && config.evicts,
+            reads_replicas: config.read_from == ReadFrom::Nearest && parts.store.flash().is_none(),
             namespaces: parts.namespaces.for_worker(number),
             counters: Arc::clone(parts.telemetry.stats.counters(number)),
             sampler: Sampler::new(number),
@@ -233,6 +235,13 @@ impl Worker {
     #[inline]
     pub fn keeps_mirrors(&self) -> bool {
         self.keeps_mirrors
+    }
+
+    /// Whether a read costs no more here than at the primary, if this node owns the key. With flash, replicas leave the
+    /// memory first.
+    #[inline]
+    pub fn reads_all_replicas(&self) -> bool {
+        self.reads_replicas && self.namespaces.table(NamespaceTable::is_fully_replicated)
     }
 
     /// This thread's counters for the node's own clients.

@@ -30,7 +30,7 @@ use ringcached_delivery::{
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Failure, Outcome, Timestamp};
 use ringcached_protocol::mux::{InvalidFrame, MuxResult, NodeLimits};
 use ringcached_ring::ZoneId;
-use router::LinkRouter;
+use router::{LinkRouter, MAIN_LINK_VALUE_BYTES_MAX};
 use slab::Slab;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -350,6 +350,9 @@ impl Dispatch {
                     self.end_attempt(peer, at, AttemptOutcome::Lost, now);
                     return Err(InvalidFrame);
                 }
+                let len = value_len.max(request.op.value().len());
+                let is_small_hit = (value.is_some() || len > 0) && len <= MAIN_LINK_VALUE_BYTES_MAX;
+                self.peers.hits.record(request.key.hash, is_small_hit);
                 if !request.reads() {
                     self.record_acknowledged((peer, kind), at, response.outcome, now);
                 }

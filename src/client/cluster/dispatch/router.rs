@@ -8,7 +8,7 @@ use ringcached_protocol::item::{Get, Op, Request, Timestamp};
 use ringcached_protocol::mux::BODY_BYTES_MAX;
 
 /// A node that is short of memory makes a connection wait if a request has 4 KiB, so those go on the bulk link.
-const MAIN_LINK_VALUE_BYTES_MAX: usize = 3 << 10;
+pub(super) const MAIN_LINK_VALUE_BYTES_MAX: usize = 3 << 10;
 
 /// Time only passes at a [tick](super::Dispatch::tick), so this is a wait for the next one.
 const NEXT_TICK_MS: u64 = 1;
@@ -36,7 +36,7 @@ impl RequestRouter for LinkRouter<'_> {
         } else {
             RouteKind::Read
         };
-        let mut peer = self.peers.route(request.key.bytes(), kind, tried);
+        let mut peer = self.peers.route(request.key, kind, tried);
         if peer.is_none() && asked.is_empty() {
             if self.is_hopeless() {
                 return Route::GiveUp;

@@ -5,7 +5,7 @@ use crate::ring::{ClusterRing, sample_answer};
 use bytes::BytesMut;
 use ringcached_cluster::ClusterView;
 use ringcached_delivery::ReplyRoom;
-use ringcached_protocol::item::{Response, WriteAttempt, WriteTag};
+use ringcached_protocol::item::{ItemFacts, Response, Ttl, WriteAttempt, WriteTag};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::{
     FlushTiming, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
@@ -29,6 +29,7 @@ struct Rig {
     nodes: usize,
     /// When each node has begun to serve.
     terms: [u64; 16],
+    reads_replicas: bool,
     /// The nodes that read and answer nothing.
     frozen: Vec<usize>,
     /// The requests that have reached a node, and that the test has yet to look at.
@@ -67,8 +68,15 @@ impl Rig {
         let zone = zone.map(ZoneId::from_name);
         let policy = DispatchPolicy { deadline_ms: DEADLINE_MS, fails_fast: true, zone };
         let dispatch = Dispatch::new(policy, 0, now);
-        let mut rig =
-            Self { dispatch, now, nodes, terms: [1; 16], frozen: Vec::new(), arrived: Vec::new() };
+        let mut rig = Self {
+            dispatch,
+            now,
+            nodes,
+            terms: [1; 16],
+            reads_replicas: true,
+            frozen: Vec::new(),
+            arrived: Vec::new(),
+        };
         rig.set_addresses(&[]);
         (0..nodes).for_each(|node| rig.connect(node, &[0, 1, 2, 3, 4]));
         rig
@@ -135,6 +143,7 @@ impl Rig {
             fingerprint: 0,
             clock_ms,
             is_strict: false,
+            reads_replicas: self.reads_replicas,
             has_majority: 2 * serving.len() > all.len(),
             is_outdated: false,
             detection_ms: 3000,
@@ -264,6 +273,43 @@ fn only_reads_prefer_the_clients_zone() {
     for (command, node) in [(GET, owners[1]), (SET, owners[0])] {
         rig.submit(command);
         assert_eq!(rig.arrival().node, node, "{command}");
+    }
+}
+
+#[test]
+fn a_read_that_has_hit_shares_a_packet_to_a_replica() {
+    for (is_hit, reads_replicas, owner) in [(true, true, 1), (false, true, 0), (true, false, 0)] {
+        let mut rig = Rig { reads_replicas, ..Rig::new() };
+        (0..rig.nodes).for_each(|node| rig.tell_view(node, &[0, 1, 2, 3, 4]));
+        let owners = rig.owners();
+        rig.submit(GET);
+        let sent = rig.arrival();
+        assert_eq!(sent.node, owners[0], "no packet is about to leave");
+        rig.reply(sent, MuxResult::Done(if is_hit { empty_hit() } else { Response::NOT_FOUND }));
+
+        for (command, owner) in [(GET, owner), (SET, 0)] {
+            rig.dispatch.peer_mut(owners[1]).link(LinkKind::Main).enqueue(LinkJob::Recalled);
+            rig.submit(command);
+            assert_eq!(rig.arrival().node, owners[owner], "{command}, {is_hit}, {reads_replicas}");
+        }
+    }
+}
+
+fn empty_hit() -> Response {
+    let item = ItemFacts {
+        flags: 0,
+        cas: 1,
+        ttl: Ttl::Seconds(9),
+        idle_s: 0,
+        was_fetched: false,
+        is_stale: false,
+        value_len: 0,
+        footprint: 0,
+    };
+    Response {
+        outcome: Outcome::Found { won: false, lost: false },
+        item: Some(item),
+        old_ttl: None,
     }
 }
 
