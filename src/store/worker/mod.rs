@@ -43,17 +43,6 @@ impl WorkerStore {
         self.read(key, now, ReadMode::Counted, visit)
     }
 
-    /// See [`Store::peek`].
-    #[inline]
-    pub fn peek<R>(
-        &self,
-        key: HashedKey<'_>,
-        now: Timestamp,
-        visit: impl FnOnce(&StoredItem<'_>) -> R,
-    ) -> Option<R> {
-        self.read(key, now, ReadMode::Uncounted, visit)
-    }
-
     /// See [`Store::read`].
     #[inline]
     pub fn read<R>(
