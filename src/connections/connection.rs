@@ -76,6 +76,8 @@ pub(super) struct Connection<S, A> {
     /// The client is sending large values. Reads are then short, because the part of a value that
     /// arrives with its header has to be copied.
     bulky: bool,
+    /// The last poll has only let the other tasks go first.
+    has_yielded: bool,
 }
 
 /// The next step, once all replies are sent.
@@ -112,7 +114,8 @@ struct PreparedMove {
 
 impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     pub(super) fn new(stream: S, handler: A, slot: ConnectionSlot) -> Self {
-        Self { stream, handler, slot, buffers: None, step: ConnectionStep::Read, bulky: false }
+        let step = ConnectionStep::Read;
+        Self { stream, handler, slot, buffers: None, step, bulky: false, has_yielded: false }
     }
 
     /// Goes on where another process has left off, if it has.
@@ -148,6 +151,12 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Box<PreparedMove>>> {
+        // Another task of this wake-up may be about to complete a pending reply, which can then share a packet.
+        self.has_yielded = !self.has_yielded && self.handler.owes_replies();
+        if self.has_yielded {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         self.slot.record.set_task(cx.waker());
         self.slot.worker.begin_poll();
         let began = self.slot.worker.load.is_timing().then(Instant::now);
@@ -271,7 +280,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
                 ConnectionStep::AwaitReplies | ConnectionStep::Read
                     if self.handler.has_pending_output(cx.waker()) =>
                 {
-                    self.answer_buffered(cx)?
+                    self.answer_pending(cx)?
                 }
                 // Pending replies have their own deadline, and a shutdown waits for them.
                 ConnectionStep::AwaitReplies => return Poll::Pending,
@@ -504,6 +513,19 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
         self.bulky = in_body || self.bulky && !is_full;
         let more = is_full && !in_body || self.step == ConnectionStep::AnswerBuffered;
         Poll::Ready(Ok(if more { BatchOutcome::More } else { BatchOutcome::Done }))
+    }
+
+    /// Sends replies that have become ready. A client that has not waited for them may have sent more requests
+    /// meanwhile. Those are read first, so that one packet carries all replies.
+    fn answer_pending(&mut self, cx: &mut Context<'_>) -> io::Result<BatchOutcome> {
+        let may_read = self.step == ConnectionStep::Read
+            && self.handler.owes_replies()
+            && self.slot.worker.has_room()
+            && self.slot.record.signal() != ConnectionSignal::Move;
+        if may_read && let Poll::Ready(outcome) = self.poll_input(cx) {
+            return outcome;
+        }
+        self.answer_buffered(cx)
     }
 
     /// Answers complete requests in the buffered input.

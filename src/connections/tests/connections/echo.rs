@@ -69,8 +69,13 @@ impl Gate {
         self.shut.store(true, Ordering::SeqCst);
     }
 
-    pub(crate) fn open(&self) {
+    /// Opens the gate, but leaves it to the next input to wake the connection.
+    pub(crate) fn unlock(&self) {
         self.open.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn open(&self) {
+        self.unlock();
         if let Some(waker) = self.waker.lock().unwrap().take() {
             waker.wake();
         }

@@ -117,3 +117,15 @@ fn input_that_arrives_during_a_wait_is_read_afterwards() {
         }
     }
 }
+
+#[test]
+fn a_reply_that_has_become_ready_shares_a_batch_with_new_input() {
+    let server = TestServer::with(&ClientsConfig { workers: 1, ..config() });
+    let mut client = server.connect();
+    client.ask("aside\necho a\n", "a\n");
+    // Once the worker has served another client, the first one is waiting.
+    server.connect().ask("echo b\n", "b\n");
+    let turns = server.gate().turns();
+    server.gate().unlock();
+    client.ask("turns\n", &format!("aside\n{}\n", turns + 1));
+}
