@@ -131,12 +131,6 @@ impl Frames {
         Ok(Some(&self.bytes[self.start - bytes..self.start]))
     }
 
-    /// Bytes of allocated memory.
-    #[must_use]
-    pub fn bytes_held(&self) -> usize {
-        self.bytes.capacity()
-    }
-
     /// Bytes of the frame that has partly arrived, with its length. Zero if the length is
     /// incomplete.
     fn unfinished(&self) -> usize {
@@ -171,7 +165,7 @@ mod tests {
         frames.push(&(1_u32 << 30).to_le_bytes());
         frames.push(&[1; 1000]);
         assert_eq!(frames.next_frame(), Ok(None));
-        assert!(frames.bytes_held() <= 8 << 10, "{} bytes", frames.bytes_held());
+        assert!(frames.bytes.capacity() <= 8 << 10, "{} bytes", frames.bytes.capacity());
     }
 
     #[test]
@@ -191,9 +185,9 @@ mod tests {
         let mut stream = Vec::new();
         append_frame(&mut stream, |into| into.resize(into.len() + (1 << 20), 7));
         frames.push(&stream);
-        assert!(frames.bytes_held() <= 2 * stream.len());
+        assert!(frames.bytes.capacity() <= 2 * stream.len());
         assert_eq!(frames.next_frame().unwrap().unwrap().len(), stream.len() - 4);
         assert!(frames.read_buffer().len() <= READ_BYTES_MAX);
-        assert!(frames.bytes_held() <= READ_BYTES_MAX);
+        assert!(frames.bytes.capacity() <= READ_BYTES_MAX);
     }
 }

@@ -663,7 +663,7 @@ impl Controller {
         }
         // A lease is renewed on the tick that is nearest to its time.
         let due_by = now + self.sleep.pace().period() / 2;
-        self.reconciler.renew_leases(&others, due_by, now, &mut self.out);
+        self.reconciler.primary_leases().step(&others, due_by, now, &mut self.out);
         let input =
             SyncInput { is_settled: self.is_settled(), awaits_seeds: self.awaits_seeds(now) };
         self.reconciler.advance_syncs(input, now, &mut self.out);

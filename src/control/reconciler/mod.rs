@@ -20,6 +20,7 @@ use crate::configuration::NodeConfiguration;
 use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::failover::Takeover;
+use crate::failover::leases::PrimaryLeases;
 use crate::failover::watchers::WatcherLeases;
 use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::LifecycleInput;
@@ -40,7 +41,7 @@ use ringcached_recovery::{Recovery, Trust};
 use ringcached_replication::{
     Authority, Barrier, Flushes, JournalWait, Repairs, ReplicationParts, Router, WorkInFlight,
 };
-use ringcached_ring::{NodeId, RingError};
+use ringcached_ring::RingError;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
 use status::StatusBoard;
@@ -341,15 +342,8 @@ impl Reconciler {
         self.takeover.advance_read_leases(now, out);
     }
 
-    /// Renews the leases of these live nodes, as far as they are due by this time.
-    pub(crate) fn renew_leases(
-        &mut self,
-        live: &[NodeId],
-        due_by: Timestamp,
-        now: Timestamp,
-        out: &mut EffectQueue,
-    ) {
-        self.takeover.leases().step(live, due_by, now, out);
+    pub(crate) fn primary_leases(&mut self) -> &mut PrimaryLeases {
+        self.takeover.leases()
     }
 
     pub(crate) fn advance_failover(&mut self) {

@@ -1,7 +1,7 @@
 //! A worker's copies of hot items change nothing that a client can see.
 
 use crate::tests::{NOW, Random, SEED, config, delete, expiring, store, value_of};
-use crate::{Store, StoreConfig, StoredItem, WorkerStore};
+use crate::{ReadMode, Store, StoreConfig, StoredItem, WorkerStore};
 use ringcached_protocol::item::{Expiry, Get, HashedKey, Key, Meta, Op, StoreMode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,8 @@ fn contents(item: &StoredItem<'_>) -> (Meta, Vec<u8>) {
 fn worker_with_copy(value: &[u8]) -> WorkerStore {
     let worker = WorkerStore::new(&Arc::new(Store::new(&config(8 << 20), NOW)), 5);
     worker.apply(hashed(b"hot"), NOW, &store(StoreMode::Set, value), |_, _| ());
-    (0..HOT_READS).for_each(|_| worker.get(hashed(b"hot"), NOW, |_| ()).unwrap());
+    (0..HOT_READS)
+        .for_each(|_| worker.read(hashed(b"hot"), NOW, ReadMode::Counted, |_| ()).unwrap());
     worker
 }
 
@@ -59,10 +60,14 @@ fn a_worker_reads_what_a_plain_store_reads() {
             5 => apply(key, store(StoreMode::Set, &value)),
             _ => apply(key, expiring(&value, expiry)),
         }
-        assert_eq!(worker.get(key, now, contents), plain.get(key, now, contents), "round {round}");
+        assert_eq!(
+            worker.read(key, now, ReadMode::Counted, contents),
+            plain.get(key, now, contents),
+            "round {round}"
+        );
         let meta = |item: &StoredItem<'_>| item.meta();
         for _ in 0..HOT_READS {
-            assert_eq!(worker.get(key, now, meta), plain.get(key, now, meta));
+            assert_eq!(worker.read(key, now, ReadMode::Counted, meta), plain.get(key, now, meta));
         }
         assert_eq!(worker.peek(key, now, contents), plain.peek(key, now, contents));
         assert_eq!(other.peek(key, now, meta), plain.peek(key, now, meta));
@@ -75,7 +80,10 @@ fn a_hot_item_is_read_from_a_copy() {
     let worker = worker_with_copy(b"value");
     // Nothing but a stripe would do this, and it would invalidate the copy.
     Store::peek(&worker, hashed(b"hot"), NOW, |item| item.record.mark_dead());
-    assert_eq!(worker.get(hashed(b"hot"), NOW, |item| item.record.is_dead()), Some(false));
+    assert_eq!(
+        worker.read(hashed(b"hot"), NOW, ReadMode::Counted, |item| item.record.is_dead()),
+        Some(false)
+    );
 }
 
 #[test]
@@ -98,15 +106,19 @@ fn a_worker_never_reads_a_value_from_before_a_completed_write() {
                 worker.apply(hashed(b"hot"), NOW, &store(StoreMode::Set, &value), |_, _| ());
                 written.store(number, Ordering::Release);
                 for _ in 0..2 * HOT_READS {
-                    assert_eq!(worker.get(hashed(b"hot"), NOW, contents).unwrap().1, value);
+                    assert_eq!(
+                        worker.read(hashed(b"hot"), NOW, ReadMode::Counted, contents).unwrap().1,
+                        value
+                    );
                 }
             }
         });
         let worker = WorkerStore::new(&shared, 1);
         while !writer.is_finished() {
             let least = written.load(Ordering::Acquire);
-            let value =
-                worker.get(hashed(b"hot"), NOW, contents).map_or(vec![0; 8], |(_, value)| value);
+            let value = worker
+                .read(hashed(b"hot"), NOW, ReadMode::Counted, contents)
+                .map_or(vec![0; 8], |(_, value)| value);
             assert!(value[..] >= least.to_be_bytes()[..]);
         }
     });

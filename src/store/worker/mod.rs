@@ -32,17 +32,6 @@ impl WorkerStore {
         Self { store: Arc::clone(store), worker, hot: HotItems::new(worker) }
     }
 
-    /// See [`Store::get`].
-    #[inline]
-    pub fn get<R>(
-        &self,
-        key: HashedKey<'_>,
-        now: Timestamp,
-        visit: impl FnOnce(&StoredItem<'_>) -> R,
-    ) -> Option<R> {
-        self.read(key, now, ReadMode::Counted, visit)
-    }
-
     /// See [`Store::read`].
     #[inline]
     pub fn read<R>(
@@ -52,24 +41,12 @@ impl WorkerStore {
         mode: ReadMode,
         visit: impl FnOnce(&StoredItem<'_>) -> R,
     ) -> Option<R> {
-        self.read_counting_if(key, now, mode, visit, |_| true)
-    }
-
-    /// Like [`Self::read`], but a hit leaves no trace unless its result `counts`.
-    #[inline]
-    pub fn read_counting_if<R>(
-        &self,
-        key: HashedKey<'_>,
-        now: Timestamp,
-        mode: ReadMode,
-        visit: impl FnOnce(&StoredItem<'_>) -> R,
-        counts: impl FnOnce(&R) -> bool,
-    ) -> Option<R> {
-        let Ok(found) = self.read_filling(key, now, mode, |_| Ok::<_, !>(()), visit, counts);
+        let Ok(found) = self.read_filling(key, now, mode, |_| Ok::<_, !>(()), visit, |_| true);
         found
     }
 
-    /// Like [`Self::read_counting_if`], but an item whose value is on flash goes through `fill` first.
+    /// Like [`Self::read`], but an item whose value is on flash goes through `fill` first, and a hit leaves no trace
+    /// unless its result `counts`.
     ///
     /// # Errors
     /// That of `fill`. The read has left no trace then.
