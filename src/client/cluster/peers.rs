@@ -1,7 +1,7 @@
 //! The nodes that a client knows, the side of them that it uses, and which of them gets a request.
 
 use super::hot::{HotReads, RecentHits};
-use super::peer::{LinkKind, NodeContact, NodePeer, OpenContact};
+use super::peer::{LinkKind, MuxLink, NodeContact, NodePeer, OpenContact};
 use super::side::{NodeView, Sides};
 use crate::ring::ClusterRing;
 use ringcached_delivery::PeerId;
@@ -29,6 +29,12 @@ pub(super) struct NodePeers {
     hot: HotReads,
     pub(super) hits: RecentHits,
     turn: usize,
+    /// The peer that has last been given a request.
+    pub(super) last_used: usize,
+    /// The slots of the batches with reads that have yet to choose an owner.
+    deferred: Vec<usize>,
+    /// The serial of the last batch when a packet last left. Only later ones may be deferred.
+    sent_serial: u64,
 }
 
 /// What a request needs of its node.
@@ -299,6 +305,23 @@ impl NodePeers {
         self.turn = self.turn.wrapping_add(1);
         let (before, after) = self.usable.split_at(self.turn % self.usable.len().max(1));
         after.iter().chain(before).copied().find(is_fit)
+    }
+
+    /// Has a read that is likely to hit choose its owner later, if a packet is about to leave. By then, the requests
+    /// that have no choice have decided where packets go anyway. Returns whether it is deferred.
+    #[inline]
+    pub(super) fn defer(&mut self, key: HashedKey<'_>, slot: usize, serial: u64) -> bool {
+        let link = self.all.get(self.last_used).map(|peer| &peer.links[LinkKind::Main as usize]);
+        let may_wait = serial > self.sent_serial && link.is_some_and(MuxLink::has_unsent);
+        let is_deferred = may_wait && self.hits.contains(key.hash);
+        self.deferred.extend((is_deferred && self.deferred.last() != Some(&slot)).then_some(slot));
+        is_deferred
+    }
+
+    /// The slot of a batch with deferred reads. No batch up to this serial is deferred again.
+    pub(super) fn take_deferred(&mut self, serial: u64) -> Option<usize> {
+        self.sent_serial = serial;
+        self.deferred.pop()
     }
 
     /// The next responsive peer in turn, for a request that any node can serve.

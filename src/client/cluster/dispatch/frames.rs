@@ -39,6 +39,7 @@ impl Dispatch {
         now: Timestamp,
         out: &mut Vec<u8>,
     ) -> Option<Bytes> {
+        self.route_deferred(now);
         let node = self.peers.get_mut(peer);
         let clock = node.open()?.clock();
         let link = node.link(kind);

@@ -261,6 +261,13 @@ impl Dispatch {
         slot
     }
 
+    /// Routes the reads that have [waited](NodePeers::defer) for the next packet.
+    fn route_deferred(&mut self, now: Timestamp) {
+        while let Some(slot) = self.peers.take_deferred(self.serial) {
+            self.drive(slot, now, |batch, router, ledger| batch.advance_all(now, router, ledger));
+        }
+    }
+
     /// Takes the requests of a batch back once all are answered.
     pub fn poll_batch(&mut self, slot: usize, waker: &Waker) -> Poll<RequestSet> {
         let batch = &mut self.batches[slot];
@@ -509,6 +516,8 @@ impl Dispatch {
             self.choose_side(now);
         }
         self.follow_clock(now);
+        // The packet that they have waited for may be stuck behind a full socket.
+        self.route_deferred(now);
         self.drive_all(now, |batch, router, ledger| _ = batch.tick(now, router, ledger));
         self.wake_slow_callers(now);
         self.advance_flushes(now);

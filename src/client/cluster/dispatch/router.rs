@@ -36,6 +36,9 @@ impl RequestRouter for LinkRouter<'_> {
         } else {
             RouteKind::Read
         };
+        if kind == RouteKind::Read && self.peers.defer(request.key, self.slot, self.serial) {
+            return Route::Blocked;
+        }
         let mut peer = self.peers.route(request.key, kind, tried);
         if peer.is_none() && asked.is_empty() {
             if self.is_hopeless() {
@@ -50,6 +53,7 @@ impl RequestRouter for LinkRouter<'_> {
         let kind = if is_bulky && !next.is_cleanup { LinkKind::Bulk } else { LinkKind::Main };
         let job = LinkJob::Item(RequestRef { slot: self.slot, serial: self.serial, number });
         self.peers.get_mut(peer).link(kind).enqueue(job);
+        self.peers.last_used = peer;
         Route::Queued { peer: peer as PeerId, check_at: self.now.after_ms(NEXT_TICK_MS) }
     }
 

@@ -210,13 +210,17 @@ impl Rig {
     }
 
     fn submit(&mut self, command: &str) -> usize {
+        let slot = self.submit_without_carrying(command);
+        self.carry();
+        slot
+    }
+
+    fn submit_without_carrying(&mut self, command: &str) -> usize {
         let parsed = ItemRequest::parse(Protocol::Text, command.as_bytes(), 0).unwrap();
         let value = parsed.body().and_then(|body| parsed.value_in(body)).unwrap_or_default();
         let mut requests = RequestSet::default();
         requests.push(&parsed.translate(value, self.now).0, None, ReplyRoom::Shared);
-        let slot = self.dispatch.submit(requests, BatchPace::Usual, self.now);
-        self.carry();
-        slot
+        self.dispatch.submit(requests, BatchPace::Usual, self.now)
     }
 
     /// The one request that has arrived since the last call.
@@ -291,6 +295,31 @@ fn a_read_that_has_hit_shares_a_packet_to_a_replica() {
             rig.dispatch.peer_mut(owners[1]).link(LinkKind::Main).enqueue(LinkJob::Recalled);
             rig.submit(command);
             assert_eq!(rig.arrival().node, owners[owner], "{command}, {is_hit}, {reads_replicas}");
+        }
+    }
+}
+
+#[test]
+fn a_read_that_has_hit_chooses_its_owner_when_the_next_packet_leaves() {
+    for is_socket_full in [false, true] {
+        let mut rig = Rig::new();
+        let owners = rig.owners();
+        let other = (0..rig.nodes).find(|node| !owners.contains(node)).unwrap();
+        rig.submit(GET);
+        let sent = rig.arrival();
+        rig.reply(sent, MuxResult::Done(empty_hit()));
+
+        rig.dispatch.peer_mut(other).link(LinkKind::Main).enqueue(LinkJob::Recalled);
+        rig.dispatch.peers.last_used = other;
+        rig.submit_without_carrying(GET);
+        assert!(!rig.dispatch.has_unsent(owners[0], LinkKind::Main));
+        if is_socket_full {
+            rig.dispatch.tick(rig.now.after_ms(TICK_MS));
+            assert!(rig.dispatch.has_unsent(owners[0], LinkKind::Main));
+        } else {
+            rig.dispatch.peer_mut(owners[1]).link(LinkKind::Main).enqueue(LinkJob::Recalled);
+            rig.carry();
+            assert_eq!(rig.arrival().node, owners[1]);
         }
     }
 }
