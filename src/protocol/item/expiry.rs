@@ -31,6 +31,15 @@ impl Timestamp {
         Self { unix_ms: self.unix_ms + ms }
     }
 
+    /// When to repeat something that is due at least once in each `period`. Within five repetitions, that comes to be
+    /// at the multiples of the period. The nodes of a cluster then send their routine messages at the same moments, and
+    /// each wakes up once for all of them.
+    #[must_use]
+    pub fn next_repetition(self, period: Duration) -> Self {
+        let period_ms = (period.as_millis() as u64).max(1);
+        self.after_ms(period_ms - (self.unix_ms() % period_ms).min(period_ms / 4))
+    }
+
     /// The time since an earlier one; zero if that is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
@@ -200,6 +209,20 @@ mod tests {
     use super::*;
 
     const NOW: Timestamp = Timestamp::from_unix_ms(1_800_000_000_999);
+
+    #[test]
+    fn repetitions_are_never_late_and_settle_on_the_multiples_of_their_period() {
+        let period = Duration::from_millis(50);
+        for start_ms in 1000..1050 {
+            let mut at = Timestamp::from_unix_ms(start_ms);
+            for _ in 0..5 {
+                let next = at.next_repetition(period);
+                assert!((period * 3 / 4..=period).contains(&next.since(at)), "{start_ms}");
+                at = next;
+            }
+            assert_eq!(at.unix_ms() % 50, 0, "{start_ms}");
+        }
+    }
 
     #[test]
     fn client_numbers_mean_what_memcached_says() {

@@ -30,6 +30,7 @@ use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
+use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::JournalQueue;
 use ringcached_replication::{ClusterClock, JournalWait, Readers};
 use ringcached_ring::{Node, Ring};
@@ -388,13 +389,13 @@ impl ControlLoop {
     }
 
     async fn run(mut self, stop: Arc<Notify>) {
+        let instant_of = |due: Timestamp| Instant::now() + due.since(now());
         let mut tick_at = Instant::now();
         let inbox = Arc::clone(&self.inbox);
         spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
         loop {
             let mut is_routine = false;
-            let lease_at =
-                self.controller.next_timeout().map(|due| Instant::now() + due.since(now()));
+            let lease_at = self.controller.next_timeout().map(instant_of);
             tokio::select! {
                 // It is much cheaper than a tick, and must not wait for the rest after one.
                 () = sleep_until(lease_at.unwrap_or(tick_at)), if lease_at.is_some() => {
@@ -415,7 +416,7 @@ impl ControlLoop {
                 () = sleep_until(tick_at) => {
                     self.delays.record_timer(tick_at.elapsed(), now());
                     self.tick();
-                    tick_at = Instant::now() + TickPace::Asleep.period();
+                    tick_at = instant_of(now().next_repetition(TickPace::Asleep.period()));
                 }
                 () = PeerCertificates::renewed(self.config.certificates.as_deref()) => {
                     self.renew_certificate();
