@@ -51,6 +51,9 @@ pub struct NodeInfo {
     pub saved_ring: u64,
     /// Whether it writes a warm file when it stops.
     pub keeps_items: bool,
+    /// When it stops with a warm file: the seconds that it may need to write that and to read it again. The others wait
+    /// that much longer than their grace period.
+    pub restart_s: u16,
     /// Whether it has items of slots that it has lost without a hand-over, and has yet to pass on.
     pub has_leftovers: bool,
     /// The flush floor: items up to this version were flushed.
@@ -115,6 +118,7 @@ impl NodeInfo {
             is_warm: false,
             saved_ring: 0,
             keeps_items: false,
+            restart_s: 0,
             has_leftovers: false,
             flush_floor: Version::ZERO,
             build: Box::default(),

@@ -71,7 +71,7 @@ impl Membership {
     ///
     /// One that has stopped with a warm file stays for as long as nothing is written, which shows in the
     /// number of items that this node has ever `stored`. Its file is a complete copy until then, and making
-    /// another one would evict items.
+    /// another one would evict items. In any case, it gets the [time](crate::NodeInfo::restart_s) that it has asked for.
     pub fn forget_expired(
         &mut self,
         now: Timestamp,
@@ -90,7 +90,9 @@ impl Membership {
             {
                 Duration::MAX
             } else {
-                self.grace
+                let restart_s =
+                    shutdown.and(member.current_info()).map_or(0, |info| info.restart_s);
+                self.grace + Duration::from_secs(restart_s.into())
             }
         };
         self.members.forget(now.since(self.started), grace)
@@ -247,5 +249,35 @@ impl Membership {
     pub fn live_incompatible(&self) -> impl Iterator<Item = NodeId> {
         let others = self.members.iter().filter(|(_, member)| !member.is_compatible());
         others.filter(|(_, member)| member.is_live()).map(|(node, _)| node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LivenessNotice;
+    use crate::members::tests::info;
+
+    #[test]
+    fn only_a_planned_stop_gets_the_time_that_it_has_asked_for() {
+        for (is_planned, expected_s) in [(true, 46), (false, 6)] {
+            let at = |seconds: u64| Timestamp::from_unix_ms(1000 * seconds);
+            let mut membership = Membership::new(NodeId(1), at(0), Duration::from_secs(5));
+            let info = NodeInfo { keeps_items: true, restart_s: 40, ..info(2, 7, 1) };
+            membership.apply(&MemberEvent::NodeInfo(info), at(0));
+            if is_planned {
+                membership.mark_shutting_down(NodeId(2), 7, 0);
+            }
+            let notice = LivenessNotice {
+                node: NodeId(2),
+                generation: 7,
+                incarnation: 0,
+                cause: Cause::NoAnswer,
+            };
+            membership.apply(&MemberEvent::Down(notice), at(0));
+            let is_forgotten =
+                |&seconds: &u64| !membership.forget_expired(at(seconds), || 1).is_empty();
+            assert_eq!((0..100).find(is_forgotten), Some(expected_s));
+        }
     }
 }

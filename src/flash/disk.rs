@@ -1,6 +1,5 @@
 //! What the log needs of a disk, and the buffers that direct I/O asks for.
 
-use crate::CHECKSUM_BYTES;
 use std::io;
 
 /// Every read and write begins and ends at a multiple of this, on the disk and in memory.
@@ -36,25 +35,6 @@ impl BlockBuffer {
         }
         let address = self.0.as_ptr().addr();
         &mut self.0[address.next_multiple_of(BLOCK_BYTES) - address..][..len]
-    }
-
-    /// Reads the value that follows its checksum at this offset, and returns the checksum.
-    pub(crate) fn read_entry(
-        &mut self,
-        disk: &dyn Disk,
-        offset: u64,
-        value: &mut [u8],
-    ) -> io::Result<u64> {
-        let mut checksum = [0; CHECKSUM_BYTES];
-        let value_offset = offset + CHECKSUM_BYTES as u64;
-        let end = (value_offset + value.len() as u64).next_multiple_of(BLOCK_BYTES as u64);
-        for at in (offset - offset % BLOCK_BYTES as u64..end).step_by(IO_BYTES_MAX) {
-            let blocks = self.blocks(IO_BYTES_MAX.min((end - at) as usize));
-            disk.read_at(blocks, at)?;
-            copy_overlap(blocks, at, &mut checksum, offset);
-            copy_overlap(blocks, at, value, value_offset);
-        }
-        Ok(u64::from_le_bytes(checksum))
     }
 }
 

@@ -37,6 +37,11 @@ pub enum FlashFileError {
          remove the file if it is memcached's or no longer needed"
     )]
     Foreign,
+    /// Another user could read the values in it, or change them.
+    #[error(
+        "it belongs to another user, who could read the values: remove it, or run the node as that user"
+    )]
+    OtherOwner,
     /// It is a folder, a device or a pipe.
     #[error("it isn't a regular file: give the path of a file on the disk")]
     NotAFile,
@@ -64,7 +69,12 @@ impl FlashFile {
             TryLockError::WouldBlock => FlashFileError::Locked,
             TryLockError::Error(error) => error.into(),
         })?;
-        let found_bytes = file.metadata()?.len();
+        let found = file.metadata()?;
+        // Changing the owner would not do, because the user may have it open.
+        if found.uid() != rustix::process::geteuid().as_raw() {
+            return Err(FlashFileError::OtherOwner);
+        }
+        let found_bytes = found.len();
         let header = if found_bytes == 0 { None } else { Some(read_header(&file)?) };
         file.set_permissions(Permissions::from_mode(OWNER_ONLY))?;
         let is_intact = |&(size, _): &(u64, u64)| size == bytes && found_bytes == bytes;

@@ -1,8 +1,8 @@
-//! A circular log of values on a disk. It knows nothing of keys: whoever appends a value keeps its
-//! [`Extent`], and a seed for its checksum.
+//! A log of values on a disk. It knows nothing of keys: whoever appends a value gives it a tag, keeps its [`Extent`], and
+//! releases that when the value is no longer needed.
 //!
-//! Positions only grow, and new values overwrite the oldest ones. So there is no index and no compaction,
-//! each byte is written once, and one comparison tells whether a value is still there.
+//! The file is reused in pages, and `pages.rs` says in which order. The log can't move or evict a value by itself, so it
+//! hands out [jobs](Flash::next_job), and [reports](Flash::take_gone) the values that are gone all the same.
 //!
 //! No method of [`Flash`] waits for the disk, except for the two that perform a read or a write.
 //! [`FlashThreads`] calls those for a real file, and a simulation calls them itself. Time passes only by
@@ -11,6 +11,7 @@
 mod disk;
 mod file;
 mod health;
+mod pages;
 mod reads;
 pub mod testing;
 #[cfg(test)]
@@ -21,19 +22,21 @@ mod writes;
 pub use disk::{BlockBuffer, Disk};
 pub use file::{FLASH_BYTES_MIN, FlashFile, FlashFileError};
 pub use health::{DiskFault, DiskTrouble};
+pub use pages::{PageJob, PageTask, PageValue, StreamHeads, ValueLabel, ValueOrigin};
 pub use reads::{FlashReadError, PendingRead};
 pub use threads::FlashThreads;
-pub use writes::{DiskBacklog, WritePace};
+pub use writes::DiskBacklog;
 
 use bytes::Bytes;
-use disk::BLOCK_BYTES;
+use disk::{BLOCK_BYTES, IO_BYTES_MAX};
 use health::DiskHealth;
-use reads::ReadQueue;
+use pages::{PageTable, STREAMS, stream_start};
+use reads::{QueuedRead, ReadQueue};
 use ringcached_sync::Locked;
-use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
+use std::{io, mem};
 use writes::WriteQueue;
 
 /// How often [`Flash::tick`] has to be called in a second.
@@ -42,26 +45,66 @@ pub const TICKS_PER_S: u64 = 10;
 /// Each value follows its checksum.
 const CHECKSUM_BYTES: usize = 8;
 
+/// A page is not checked for corrupt values more often than this.
+const CHECK_PAUSE_TICKS: u64 = 10 * TICKS_PER_S;
+
 /// The log, with the values that are on their way to the disk and the reads that wait for it.
 #[derive(Debug)]
 pub struct Flash {
     capacity: u64,
+    page_bytes: u64,
+    /// It is part of every checksum, so that nothing passes that another log has left in the file.
+    salt: AtomicU64,
+    /// It may be locked while the write queue is, but not the other way round.
+    pages: Mutex<PageTable>,
     writes: WriteQueue,
     reads: ReadQueue,
+    /// The values that the disk has lost, until they are taken.
+    lost: Mutex<Vec<PageValue>>,
+    lost_count: AtomicU64,
     health: Mutex<DiskHealth>,
     ticks: AtomicU64,
+}
+
+/// The priority of a read, or of work that is about to cause writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskPriority {
+    /// A client. Its reads come first. Its writes are only slowed down shortly before values would be lost, and for a tick
+    /// at most.
+    Client,
+    /// Work that nobody waits for. Its reads of neighbouring values are merged. Its writes give way long before those of
+    /// clients have to, and for up to two seconds.
+    Background,
+}
+
+/// The values that have gone although nobody has released them.
+#[derive(Debug)]
+pub struct GoneValues {
+    /// The file had no room for them any more.
+    pub overwritten: Vec<PageValue>,
+    /// The disk has failed to write them, or has returned other bytes.
+    pub lost: Vec<PageValue>,
 }
 
 /// The place of a value in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Extent {
-    /// The bytes that the log has taken before the value, in all its rounds.
+    /// No two values ever have the same position.
     pub position: u64,
     /// The length of the value in bytes.
     pub len: usize,
 }
 
 impl Extent {
+    /// A position at which no log has a value.
+    pub const NOWHERE: u64 = stream_start(STREAMS);
+
+    /// Whether this is the extent of a value that some page has listed.
+    #[must_use]
+    pub fn is_of(self, value: PageValue) -> bool {
+        (self.position..self.end()).contains(&value.position)
+    }
+
     fn end(self) -> u64 {
         self.position + (CHECKSUM_BYTES + self.len) as u64
     }
@@ -72,8 +115,20 @@ impl Extent {
 pub struct FlashStats {
     /// Bytes of the log.
     pub capacity: u64,
-    /// Bytes of it that have been used at least once.
+    /// Bytes of the pages that are in use.
     pub used_bytes: u64,
+    /// Pages that are in use.
+    pub pages_used: u64,
+    /// Pages that are not.
+    pub pages_free: u64,
+    /// Pages that were taken into use.
+    pub pages_opened: u64,
+    /// Pages that were reused because they were the oldest.
+    pub pages_evicted: u64,
+    /// Pages that were reused because all or most of their values were dead.
+    pub pages_reclaimed: u64,
+    /// Values that the disk has lost, or had no time for.
+    pub lost: u64,
     /// Values that were appended.
     pub appended: u64,
     /// Values that were turned away, because too many were waiting for the disk.
@@ -100,23 +155,53 @@ pub struct FlashStats {
 
 impl Flash {
     /// Creates an empty log of about `capacity` bytes. Values that wait for the disk may take
-    /// `queue_bytes` of memory, and one value more.
+    /// `queue_bytes` of memory, and one value more. The `salt` has to be random.
     #[must_use]
-    pub fn new(capacity: u64, queue_bytes: usize) -> Self {
-        let capacity = capacity - capacity % BLOCK_BYTES as u64;
+    pub fn new(capacity: u64, queue_bytes: usize, salt: u64) -> Self {
+        let pages = PageTable::new(capacity);
         Self {
-            capacity,
-            writes: WriteQueue::new(capacity, queue_bytes),
+            capacity: pages.capacity(),
+            page_bytes: pages.page_bytes(),
+            salt: AtomicU64::new(salt),
+            writes: WriteQueue::new(pages.capacity(), pages.page_bytes(), queue_bytes),
+            pages: Mutex::new(pages),
             reads: ReadQueue::default(),
+            lost: Mutex::default(),
+            lost_count: AtomicU64::new(0),
             health: Mutex::default(),
             ticks: AtomicU64::new(0),
         }
     }
 
-    /// Continues the log of an earlier process, which has ended at this [head](Self::head). Call it before
-    /// anything is appended.
-    pub fn resume(&self, head: u64) {
-        self.writes.resume(head);
+    /// What another process needs to [resume](Self::resume) this log, once it is closed. That is less than a megabyte.
+    #[must_use]
+    pub fn save(&self) -> Vec<u8> {
+        let pages = self.pages.locked();
+        let words = [self.salt.load(Ordering::Relaxed)].into_iter().chain(pages.save());
+        words.flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// Continues the log of an earlier process, whose values have to be [restored](Self::restore) one by one. Returns false,
+    /// and changes nothing, if the bytes are invalid or this log has been used.
+    #[must_use]
+    pub fn resume(&self, saved: &[u8]) -> bool {
+        let (words, rest) = saved.as_chunks();
+        let words: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
+        let mut pages = self.pages.locked();
+        let (Some((&salt, words)), [], 0) = (words.split_first(), rest, pages.used_bytes()) else {
+            return false;
+        };
+        let Some(resumed) = pages.resumed(words) else { return false };
+        *pages = resumed;
+        self.salt.store(salt, Ordering::Relaxed);
+        true
+    }
+
+    /// Takes a value of the earlier process back into use. Returns its extent, which is a [lost](Self::lose) one if the log
+    /// doesn't have it.
+    #[must_use]
+    pub fn restore(&self, extent: Extent, label: ValueLabel) -> Extent {
+        if self.pages.locked().restore(extent, label) { extent } else { self.lose(extent.len) }
     }
 
     /// The bytes that the log holds.
@@ -125,33 +210,113 @@ impl Flash {
         self.capacity
     }
 
-    /// The position after the last value.
-    #[inline]
+    /// Whether less than a quarter of the pages has never been used.
     #[must_use]
-    pub fn head(&self) -> u64 {
-        self.writes.head()
+    pub fn is_nearly_full(&self) -> bool {
+        self.pages.locked().used_bytes() >= self.capacity / 4 * 3
     }
 
-    /// Whether a value was appended here, and no later one has taken its place.
-    #[inline]
+    /// The memory that the lists of the pages take.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.pages.locked().memory_bytes()
+    }
+
+    /// Whether a value was appended here, and has been neither released, overwritten nor found to be lost.
     #[must_use]
     pub fn has(&self, extent: Extent) -> bool {
-        let head = self.head();
-        (head.saturating_sub(self.capacity)..head).contains(&extent.position)
-            && extent.end() <= head
+        self.pages.locked().has(extent)
     }
 
-    /// Whether a value still waits for the disk, so that the next process would not find it.
+    /// Whether the next process would find a value: the log has it, and it no longer waits for the disk.
     #[must_use]
-    pub fn is_queued(&self, extent: Extent) -> bool {
-        extent.end() > self.writes.written()
+    pub fn is_on_disk(&self, extent: Extent) -> bool {
+        self.writes.queued_value(extent).is_none() && self.has(extent)
+    }
+
+    /// Whether every value that anyone still has an extent for is [on the disk](Self::is_on_disk).
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.writes.is_empty() && self.losses() == 0 && self.pages.locked().has_no_overwritten()
+    }
+
+    /// Whether a value of this length is short enough for the log.
+    #[must_use]
+    pub fn fits(&self, len: usize) -> bool {
+        self.writes.fits(len)
     }
 
     /// Adds a value, which can be read at once. Returns none if it is too long for the log, or too many
     /// values wait for the disk.
     #[must_use]
-    pub fn append(&self, value: Bytes, seed: u64) -> Option<Extent> {
-        self.writes.push(value, seed)
+    pub fn append(
+        &self,
+        value: Bytes,
+        label: ValueLabel,
+        origin: ValueOrigin,
+        now_ms: u64,
+    ) -> Option<Extent> {
+        self.writes.push(value, |len| self.pages.locked().allocate(len, label, origin, now_ms))
+    }
+
+    /// An extent for a value that could not be written. Every read of it fails.
+    #[must_use]
+    pub fn lose(&self, len: usize) -> Extent {
+        Extent { position: Extent::NOWHERE + self.lost_count.fetch_add(1, Ordering::Relaxed), len }
+    }
+
+    /// The number of values that have been lost so far.
+    #[must_use]
+    pub fn losses(&self) -> u64 {
+        self.lost_count.load(Ordering::Relaxed)
+    }
+
+    /// Lets the log reuse the space of a value.
+    pub fn release(&self, extent: Extent) {
+        self.pages.locked().release(extent);
+    }
+
+    /// Takes the values that have gone since the last call.
+    #[must_use]
+    pub fn take_gone(&self) -> GoneValues {
+        let overwritten = self.pages.locked().take_overwritten();
+        GoneValues { overwritten, lost: mem::take(&mut self.lost.locked()) }
+    }
+
+    /// The next page whose values have to be looked at, if there is one. Unless the disk `has_time`, that needs no I/O.
+    #[must_use]
+    pub fn next_job(&self, now_ms: u64, has_time: bool) -> Option<PageJob> {
+        self.pages.locked().next_job(now_ms, has_time)
+    }
+
+    /// Ends the job for a page. If values are left on it, an evicted page overwrites them, and any other stays.
+    pub fn end_job(&self, page: u64, task: PageTask) {
+        self.pages.locked().end_job(page, task);
+    }
+
+    /// Whether the budget for wear allows to rewrite a value that would otherwise be evicted.
+    #[must_use]
+    pub fn may_rescue(&self) -> bool {
+        self.pages.locked().may_rescue()
+    }
+
+    /// The bytes that background work may append at once without slowing down clients.
+    #[must_use]
+    pub fn burst_bytes(&self) -> usize {
+        self.writes.bytes_max() / 2
+    }
+
+    /// The pages that there are now, those with the oldest values first, and how far the streams have come.
+    #[must_use]
+    pub fn pages_by_age(&self) -> (Vec<u64>, StreamHeads) {
+        let pages = self.pages.locked();
+        (pages.pages_by_age(), pages.heads())
+    }
+
+    /// Up to `count` values of a page from a position on, in the order of the file.
+    #[must_use]
+    pub fn values_on(&self, page: u64, from: u64, count: usize) -> Vec<PageValue> {
+        self.pages.locked().values_on(page, from.saturating_sub(page) as u32, count)
     }
 
     /// Begins to read a value into the buffer that `allocate` returns, which must have its length. Returns
@@ -159,18 +324,19 @@ impl Flash {
     pub fn read(
         &self,
         extent: Extent,
-        seed: u64,
+        priority: DiskPriority,
         allocate: impl FnOnce() -> Vec<u8>,
     ) -> Option<PendingRead> {
-        let read = self.reads.admit(extent, seed, self.ticks())?;
-        if !self.has(extent) {
-            read.end(Err(FlashReadError::Overwritten));
-        } else if let Some(value) = self.writes.queued_value(extent) {
+        let read = self.reads.admit(extent, priority, self.ticks())?;
+        // In this order, because a value whose write has failed is lost before it leaves the queue.
+        if let Some(value) = self.writes.queued_value(extent) {
             let mut buffer = allocate();
             buffer.copy_from_slice(&value);
             self.reads.end(&read, Ok(buffer));
+        } else if self.has(extent) {
+            self.reads.push(&read, priority, allocate());
         } else {
-            self.reads.push(&read, allocate());
+            read.end(Err(FlashReadError::Gone));
         }
         Some(read)
     }
@@ -178,7 +344,7 @@ impl Flash {
     /// If those who write at this pace should give the disk a moment, returns what to wait for.
     #[inline]
     #[must_use]
-    pub fn backlog(&self, pace: WritePace) -> Option<DiskBacklog> {
+    pub fn backlog(&self, pace: DiskPriority) -> Option<DiskBacklog> {
         self.writes.is_backed_up(pace).then(|| DiskBacklog::new(pace, self.ticks()))
     }
 
@@ -186,6 +352,12 @@ impl Flash {
     #[must_use]
     pub fn has_time_to_spare(&self) -> bool {
         self.writes.is_nearly_empty()
+    }
+
+    /// Whether the disk has stopped taking writes.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        self.writes.is_stuck()
     }
 
     /// Whether the disk has caught up, or it is no use to wait any longer. If not, `waker` is woken when
@@ -204,40 +376,98 @@ impl Flash {
         }
     }
 
-    /// Performs the read that has waited longest. Returns whether there was one.
+    /// Performs the next read, along with those that can be merged with it. Returns whether there was one.
     pub fn perform_read(&self, disk: &dyn Disk, blocks: &mut BlockBuffer) -> bool {
-        let Some((read, mut value)) = self.reads.take() else { return false };
-        let extent = read.extent();
-        let checksum = blocks.read_entry(disk, extent.position % self.capacity, &mut value);
-        let result = match checksum {
-            Ok(checksum) if checksum == read.checksum_of(&value) => Ok(value),
-            _ if !self.has(extent) => Err(FlashReadError::Overwritten),
-            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                self.report(DiskFault::Failing, Some(&error));
+        let Some(mut reads) = self.reads.take() else { return false };
+        let outcome = self.read_all(&mut reads, disk, blocks);
+        let is_failure = |error: &&io::Error| error.kind() != io::ErrorKind::UnexpectedEof;
+        let failure = outcome.as_ref().err().filter(is_failure);
+        for QueuedRead { read, checksum: found, value } in reads {
+            let extent = read.extent();
+            let result = if outcome.is_ok()
+                && u64::from_le_bytes(found) == self.checksum(&value, extent.position)
+            {
+                Ok(value)
+            } else if !self.has(extent) {
+                Err(FlashReadError::Gone)
+            } else if failure.is_some() {
+                self.report(DiskFault::Failing, failure);
                 Err(FlashReadError::Failed)
-            }
-            _ => {
+            } else {
                 self.report(DiskFault::Corrupt, None);
+                let tick = self.ticks();
+                let since_tick = tick.saturating_sub(CHECK_PAUSE_TICKS);
+                self.pages.locked().suspect(extent.position, since_tick, tick);
+                self.mark_lost(extent);
                 Err(FlashReadError::Corrupt)
+            };
+            if read.is_slow_at(self.ticks()) {
+                self.report(DiskFault::Slow, None);
             }
-        };
-        if read.is_slow_at(self.ticks()) {
-            self.report(DiskFault::Slow, None);
+            self.reads.finish(&read, result);
         }
-        self.reads.finish(&read, result);
         true
     }
 
+    /// Reads the blocks from the first of some values to the last, which are in the order of their positions.
+    fn read_all(
+        &self,
+        reads: &mut [QueuedRead],
+        disk: &dyn Disk,
+        buffer: &mut BlockBuffer,
+    ) -> io::Result<()> {
+        let block_bytes = BLOCK_BYTES as u64;
+        let first = reads[0].read.extent().position;
+        let end = reads[reads.len() - 1].read.extent().end().next_multiple_of(block_bytes);
+        let mut at = first - first % block_bytes;
+        while at < end {
+            let page_end = (at + 1).next_multiple_of(self.page_bytes);
+            let until = end.min(page_end).min(at + IO_BYTES_MAX as u64);
+            // If the page has been reused, the checksums show it.
+            let offset = self.pages.locked().offset_of(at);
+            if let Some(offset) = offset {
+                let blocks = buffer.blocks((until - at) as usize);
+                disk.read_at(blocks, offset)?;
+                for read in &mut *reads {
+                    read.take_from(blocks, at);
+                }
+            }
+            at = until;
+        }
+        Ok(())
+    }
+
+    fn mark_lost(&self, extent: Extent) {
+        let tag = self.pages.locked().release(extent);
+        if let Some(tag) = tag {
+            self.lost.locked().push(PageValue { tag, position: extent.position });
+            self.lost_count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     /// Performs the next write, if one is due. Returns whether there was one. Only one thread may call this.
+    ///
+    /// # Panics
+    /// If a second thread does, and so has ended the same write.
     pub fn perform_write(&self, disk: &dyn Disk, blocks: &mut BlockBuffer) -> bool {
         let Some(batch) = self.writes.take_batch() else { return false };
-        let result = disk.write_at(batch.fill(blocks), batch.position() % self.capacity);
+        let offset = self.pages.locked().offset_of(batch.range().start);
+        let offset = offset.expect("a page is not reused before it is written");
+        let blocks = batch.fill(blocks, |value, position| self.checksum(value, position));
+        let result = disk.write_at(blocks, offset);
         if let Err(error) = &result {
             let is_full =
                 matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
             self.report(if is_full { DiskFault::Full } else { DiskFault::Failing }, Some(error));
         }
+        let is_over = result.is_ok() || batch.is_last_attempt();
+        if is_over && result.is_err() {
+            batch.extents().for_each(|extent| self.mark_lost(extent));
+        }
         self.writes.finish(&batch, result.is_ok());
+        if is_over {
+            self.pages.locked().mark_written(batch.range());
+        }
         true
     }
 
@@ -256,12 +486,9 @@ impl Flash {
     /// Statistics of the log.
     #[must_use]
     pub fn stats(&self) -> FlashStats {
-        let mut stats = FlashStats {
-            capacity: self.capacity,
-            used_bytes: self.head().min(self.capacity),
-            trouble: self.trouble(),
-            ..FlashStats::default()
-        };
+        let mut stats =
+            FlashStats { lost: self.losses(), trouble: self.trouble(), ..FlashStats::default() };
+        self.pages.locked().add_to(&mut stats);
         self.writes.add_to(&mut stats);
         self.reads.add_to(&mut stats);
         stats
@@ -274,9 +501,9 @@ impl Flash {
     fn report(&self, fault: DiskFault, error: Option<&io::Error>) {
         self.health.locked().record(fault, error, self.ticks());
     }
-}
 
-/// With the position in it, a value from another round or another place doesn't pass.
-fn checksum(value: &[u8], seed: u64, position: u64) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(value) ^ seed ^ position
+    /// With the position in it, a value that the page has had before doesn't pass, nor one from another place.
+    fn checksum(&self, value: &[u8], position: u64) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(value) ^ self.salt.load(Ordering::Relaxed) ^ position
+    }
 }

@@ -1,11 +1,15 @@
 //! The reads that wait for the disk. Their number, their bytes and their time are all limited.
+//!
+//! A disk that is busy must not look like one that is broken. So a read only fails by the time that the disk has had it,
+//! or in which the disk has answered nothing. One that has merely waited in the queue ends as [`FlashReadError::Busy`].
 
+use crate::disk::{IO_BYTES_MAX, copy_overlap};
 use crate::health::DiskFault;
-use crate::{Extent, FlashStats, TICKS_PER_S, checksum};
+use crate::{CHECKSUM_BYTES, DiskPriority, Extent, FlashStats, TICKS_PER_S};
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 
@@ -13,27 +17,39 @@ use std::task::{Poll, Waker};
 /// in a tenth of a second.
 const READ_BYTES_MAX: usize = 32 << 20;
 
-/// What a read counts at least, which limits their number to 4,096.
-const READ_BYTES_MIN: usize = 8 << 10;
+/// What a read counts at least, which limits their number to 16,384.
+const READ_BYTES_MIN: usize = 2 << 10;
 
-/// A read fails after this time, so that another owner can be asked before the request's deadline.
+/// A read fails if the disk has had it for this long, and so do all if it has answered none.
 const TIMEOUT_TICKS: u64 = TICKS_PER_S;
 
-/// A read that takes this long is reported.
+/// If the disk has answered nothing for a whole tick, its readers are told, so that they can look elsewhere meanwhile.
+const STALL_TICKS: u64 = 1;
+
+/// A read leaves the queue after this long. Its request may still have time for another attempt.
+const QUEUED_TICKS_MAX: u64 = 3 * TICKS_PER_S;
+
+/// Two background reads are merged if no more than this lies between them. Disks read that much in the time of one request.
+const GAP_BYTES_MAX: u64 = 64 << 10;
+
+/// A client's read that takes this long is reported.
 const SLOW_TICKS: u64 = TIMEOUT_TICKS / 2;
 
 /// Why a value could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FlashReadError {
-    /// Later values have taken its place.
-    #[error("the value was overwritten")]
-    Overwritten,
+    /// It has been overwritten, or is known to be lost.
+    #[error("the value is gone")]
+    Gone,
     /// The disk has other bytes.
     #[error("the value is corrupt")]
     Corrupt,
     /// The disk has returned an error, or nothing in time. The value may still be there.
     #[error("the disk has failed to read the value")]
     Failed,
+    /// The disk has had too many other reads to get to this one.
+    #[error("the disk is busy")]
+    Busy,
 }
 
 /// A read that has begun. Its memory counts towards the limit until this is dropped.
@@ -43,8 +59,9 @@ pub struct PendingRead(Arc<ReadJob>);
 #[derive(Debug)]
 struct ReadJob {
     extent: Extent,
-    seed: u64,
+    priority: DiskPriority,
     began: u64,
+    is_stalled: AtomicBool,
     stage: Mutex<ReadStage>,
     held_bytes: Arc<AtomicUsize>,
 }
@@ -75,12 +92,22 @@ impl PendingRead {
         self.0.extent
     }
 
-    pub(crate) fn checksum_of(&self, value: &[u8]) -> u64 {
-        checksum(value, self.0.seed, self.0.extent.position)
+    /// Whether the disk has stopped answering while this read was pending. The waker is woken when that happens.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.0.is_stalled.load(Ordering::Relaxed)
+    }
+
+    fn mark_stalled(&self) {
+        if !self.0.is_stalled.swap(true, Ordering::Relaxed)
+            && let ReadStage::Waiting(Some(waiter)) = &*self.0.stage.locked()
+        {
+            waiter.wake_by_ref();
+        }
     }
 
     pub(crate) fn is_slow_at(&self, tick: u64) -> bool {
-        tick > self.0.began + SLOW_TICKS
+        self.0.priority == DiskPriority::Client && tick > self.0.began + SLOW_TICKS
     }
 
     /// Ends the read, unless it has ended already.
@@ -102,6 +129,27 @@ impl Drop for ReadJob {
     }
 }
 
+/// A read, with the buffers for what the disk returns.
+#[derive(Debug)]
+pub(crate) struct QueuedRead {
+    pub(crate) read: PendingRead,
+    pub(crate) checksum: [u8; CHECKSUM_BYTES],
+    pub(crate) value: Vec<u8>,
+}
+
+impl QueuedRead {
+    /// Copies its part of some blocks that begin at this position.
+    pub(crate) fn take_from(&mut self, blocks: &[u8], at: u64) {
+        let position = self.read.extent().position;
+        copy_overlap(blocks, at, &mut self.checksum, position);
+        copy_overlap(blocks, at, &mut self.value, position + CHECKSUM_BYTES as u64);
+    }
+
+    fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.read.0) == 1
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     state: Mutex<ReadQueueState>,
@@ -111,11 +159,12 @@ pub(crate) struct ReadQueue {
 
 #[derive(Debug, Default)]
 struct ReadQueueState {
-    /// Each with the buffer for its value, the oldest first.
-    waiting: VecDeque<(PendingRead, Vec<u8>)>,
-    /// Those that the disk is working on, until they time out.
-    running: Vec<PendingRead>,
-    last_answer_tick: u64,
+    /// By priority, each with the oldest first.
+    waiting: [VecDeque<QueuedRead>; 2],
+    /// Those that the disk is working on until they time out, each with the tick at which it got them.
+    running: VecDeque<(PendingRead, u64)>,
+    /// Since this tick, the disk has had reads and has answered none.
+    silent_since: u64,
     tick: u64,
     is_hung: bool,
     idle_threads: usize,
@@ -126,31 +175,54 @@ struct ReadQueueState {
     corrupt: u64,
 }
 
+impl ReadQueueState {
+    fn pending(&self) -> usize {
+        self.waiting.iter().map(VecDeque::len).sum::<usize>() + self.running.len()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.tick > self.silent_since + STALL_TICKS
+    }
+}
+
 impl ReadQueue {
-    pub(crate) fn admit(&self, extent: Extent, seed: u64, tick: u64) -> Option<PendingRead> {
-        let add =
-            |held: usize| (held < READ_BYTES_MAX).then(|| held + extent.len.max(READ_BYTES_MIN));
+    pub(crate) fn admit(
+        &self,
+        extent: Extent,
+        priority: DiskPriority,
+        tick: u64,
+    ) -> Option<PendingRead> {
+        // Background reads leave half of the memory to clients.
+        let bytes_max = READ_BYTES_MAX / if priority == DiskPriority::Client { 1 } else { 2 };
+        let add = |held: usize| (held < bytes_max).then(|| held + extent.len.max(READ_BYTES_MIN));
         self.held_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
         Some(PendingRead(Arc::new(ReadJob {
             extent,
-            seed,
+            priority,
             began: tick,
+            is_stalled: AtomicBool::new(false),
             stage: Mutex::new(ReadStage::Waiting(None)),
             held_bytes: Arc::clone(&self.held_bytes),
         })))
     }
 
     /// Nobody waits for a disk that hangs. One read at a time still goes to it, to find out when it is back.
-    pub(crate) fn push(&self, read: &PendingRead, buffer: Vec<u8>) {
+    pub(crate) fn push(&self, read: &PendingRead, priority: DiskPriority, value: Vec<u8>) {
         let mut state = self.state.locked();
         if state.is_hung {
             state.failed += 1;
             read.end(Err(FlashReadError::Failed));
-            if !state.waiting.is_empty() || !state.running.is_empty() {
+            if state.pending() > 0 {
                 return;
             }
         }
-        state.waiting.push_back((read.clone(), buffer));
+        if state.pending() == 0 {
+            state.silent_since = state.tick;
+        } else if state.is_stalled() {
+            read.mark_stalled();
+        }
+        let queued = QueuedRead { read: read.clone(), checksum: [0; _], value };
+        state.waiting[priority as usize].push_back(queued);
         let has_idle_thread = state.idle_threads > 0;
         drop(state);
         if has_idle_thread {
@@ -158,18 +230,38 @@ impl ReadQueue {
         }
     }
 
-    pub(crate) fn take(&self) -> Option<(PendingRead, Vec<u8>)> {
+    /// The reads that the disk should get next, as one. Those that nobody waits for any more are dropped.
+    pub(crate) fn take(&self) -> Option<Vec<QueuedRead>> {
         let mut state = self.state.locked();
-        let (read, buffer) = state.waiting.pop_front()?;
-        state.running.push(read.clone());
-        Some((read, buffer))
+        let ReadQueueState { waiting: [clients, background], running, tick, is_hung, .. } =
+            &mut *state;
+        for queue in [&mut *clients, &mut *background] {
+            while queue.pop_front_if(|first| !*is_hung && first.is_abandoned()).is_some() {}
+        }
+        let is_background = clients.is_empty();
+        let mut reads = vec![clients.pop_front().or_else(|| background.pop_front())?];
+        let first = reads[0].read.extent();
+        let mut end = first.end();
+        while is_background
+            && let Some(next) = background.pop_front_if(|next| {
+                let next = next.read.extent();
+                (end..=end + GAP_BYTES_MAX).contains(&next.position)
+                    && next.end() <= first.position + IO_BYTES_MAX as u64
+            })
+        {
+            end = next.read.extent().end();
+            reads.push(next);
+        }
+        running.extend(reads.iter().map(|queued| (queued.read.clone(), *tick)));
+        Some(reads)
     }
 
     /// Ends a read that the disk has answered.
     pub(crate) fn finish(&self, read: &PendingRead, result: Result<Vec<u8>, FlashReadError>) {
         let mut state = self.state.locked();
-        state.running.retain(|running| !Arc::ptr_eq(&running.0, &read.0));
-        state.last_answer_tick = state.tick;
+        let at = state.running.iter().position(|(running, _)| Arc::ptr_eq(&running.0, &read.0));
+        at.and_then(|at| state.running.remove(at));
+        state.silent_since = state.tick;
         state.is_hung = false;
         drop(state);
         self.end(read, result);
@@ -183,7 +275,7 @@ impl ReadQueue {
                 state.values += 1;
                 state.bytes += value.len() as u64;
             }
-            Err(FlashReadError::Overwritten) => {}
+            Err(FlashReadError::Gone | FlashReadError::Busy) => {}
             Err(FlashReadError::Corrupt) => state.corrupt += 1,
             Err(FlashReadError::Failed) => state.failed += 1,
         }
@@ -191,27 +283,37 @@ impl ReadQueue {
         read.end(result);
     }
 
-    /// Fails the reads that have taken too long, or all of them if the disk has answered none meanwhile.
+    /// Ends the reads that have taken too long, or all of them if the disk has answered none meanwhile.
     pub(crate) fn tick(&self, tick: u64) -> Option<DiskFault> {
         let mut state = self.state.locked();
         state.tick = tick;
-        let is_late = |read: &PendingRead| tick > read.0.began + TIMEOUT_TICKS;
-        let first_waiting = state.waiting.front().map(|(read, _)| read);
-        if !state.running.iter().chain(first_waiting).any(is_late) {
+        if state.pending() == 0 {
             return None;
         }
-        let is_hung = tick > state.last_answer_tick + TIMEOUT_TICKS;
-        let mut failed: Vec<_> =
-            state.running.extract_if(.., |read| is_hung || is_late(read)).collect();
-        let late = state.waiting.partition_point(|(read, _)| is_hung || is_late(read));
-        failed.extend(state.waiting.drain(..late).map(|(read, _)| read));
-        state.failed += failed.len() as u64;
-        state.is_hung = is_hung;
-        drop(state);
-        for read in failed {
-            read.end(Err(FlashReadError::Failed));
+        let is_hung = tick > state.silent_since + TIMEOUT_TICKS;
+        let is_stalled = state.is_stalled();
+        let ReadQueueState { waiting, running, .. } = &mut *state;
+        let late = running.partition_point(|&(_, began)| is_hung || tick > began + TIMEOUT_TICKS);
+        let mut ended: Vec<_> =
+            running.drain(..late).map(|(read, _)| (read, FlashReadError::Failed)).collect();
+        let error = if is_hung { FlashReadError::Failed } else { FlashReadError::Busy };
+        for queue in &mut *waiting {
+            let late = queue
+                .partition_point(|queued| is_hung || tick > queued.read.0.began + QUEUED_TICKS_MAX);
+            ended.extend(queue.drain(..late).map(|queued| (queued.read, error)));
         }
-        Some(if is_hung { DiskFault::Hung } else { DiskFault::Slow })
+        let pending = waiting.iter().flatten().map(|queued| &queued.read);
+        let pending = pending.chain(running.iter().map(|(read, _)| read));
+        let stalled: Vec<_> = if is_stalled { pending.cloned().collect() } else { Vec::new() };
+        let failed = ended.iter().filter(|&&(_, error)| error == FlashReadError::Failed).count();
+        state.failed += failed as u64;
+        state.is_hung |= is_hung;
+        drop(state);
+        stalled.iter().for_each(PendingRead::mark_stalled);
+        for (read, error) in ended {
+            read.end(Err(error));
+        }
+        if is_hung { Some(DiskFault::Hung) } else { (failed > 0).then_some(DiskFault::Slow) }
     }
 
     pub(crate) fn is_hung(&self) -> bool {
@@ -222,7 +324,9 @@ impl ReadQueue {
     pub(crate) fn wait_for_work(&self) -> bool {
         let mut state = self.state.locked();
         state.idle_threads += 1;
-        let is_idle = |state: &mut ReadQueueState| state.waiting.is_empty() && !state.is_stopped;
+        let is_idle = |state: &mut ReadQueueState| {
+            state.waiting.iter().all(VecDeque::is_empty) && !state.is_stopped
+        };
         let mut state =
             self.has_work.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
         state.idle_threads -= 1;
@@ -238,7 +342,7 @@ impl ReadQueue {
         let state = self.state.locked();
         totals.reads = state.values;
         totals.read_bytes = state.bytes;
-        totals.pending_reads = (state.waiting.len() + state.running.len()) as u64;
+        totals.pending_reads = state.pending() as u64;
         totals.failed_reads = state.failed;
         totals.corrupt_reads = state.corrupt;
     }

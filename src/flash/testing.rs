@@ -6,6 +6,7 @@ use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 type Block = Box<[u8]>;
 
@@ -16,6 +17,7 @@ pub struct MemoryDisk {
     blocks: Mutex<BTreeMap<u64, Block>>,
     damaged: Mutex<BTreeMap<u64, Block>>,
     error: Mutex<Option<io::ErrorKind>>,
+    reads: AtomicUsize,
 }
 
 impl MemoryDisk {
@@ -31,20 +33,39 @@ impl MemoryDisk {
         reads + (0..operations).take_while(|_| flash.perform_write(self, &mut blocks)).count() > 0
     }
 
-    /// The value that was appended at this extent, whatever the disk has done to it since, unless it has been
-    /// overwritten.
+    /// The value that was appended at this extent, whatever the disk has done to it since, unless the log knows
+    /// that it is gone.
     #[must_use]
     pub fn intact_value(&self, flash: &Flash, extent: Extent) -> Option<Vec<u8>> {
         if let Some(queued) = flash.writes.queued_value(extent) {
             return Some(queued.into());
         }
         let mut value = flash.has(extent).then(|| vec![0; extent.len])?;
-        let start = extent.position % flash.capacity + CHECKSUM_BYTES as u64;
-        let offsets = start - start % BLOCK_BYTES as u64..start + extent.len as u64;
-        for (&offset, block) in self.blocks.locked().range(offsets) {
-            copy_overlap(block, offset, &mut value, start);
+        let start = extent.position + CHECKSUM_BYTES as u64;
+        let blocks = self.blocks.locked();
+        for at in (start - start % BLOCK_BYTES as u64..extent.end()).step_by(BLOCK_BYTES) {
+            let offset = flash.pages.locked().offset_of(at)?;
+            copy_overlap(blocks.get(&offset)?, at, &mut value, start);
         }
         Some(value)
+    }
+
+    /// Whether the log has a value, and the disk would return it as it was written.
+    #[must_use]
+    pub fn is_sound(&self, flash: &Flash, extent: Extent) -> bool {
+        let first = extent.position - extent.position % BLOCK_BYTES as u64;
+        let is_intact = |at| {
+            let offset = flash.pages.locked().offset_of(at);
+            offset.is_some_and(|offset| !self.damaged.locked().contains_key(&offset))
+        };
+        self.error.locked().is_none()
+            && flash.has(extent)
+            && (first..extent.end()).step_by(BLOCK_BYTES).all(is_intact)
+    }
+
+    /// The number of reads that it has been asked for.
+    pub fn reads(&self) -> usize {
+        self.reads.load(Ordering::Relaxed)
     }
 
     /// Makes all reads and writes fail with this error, or work again.
@@ -72,6 +93,7 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn read_at(&self, blocks: &mut [u8], offset: u64) -> io::Result<()> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
         self.check(blocks, offset)?;
         let stored = self.blocks.locked();
         let damaged = self.damaged.locked();

@@ -19,11 +19,12 @@ fn value(seed: u64, len: usize) -> Vec<u8> {
 }
 
 fn append(flash: &Flash, seed: u64, len: usize) -> Option<Extent> {
-    flash.append(value(seed, len).into(), seed)
+    let label = ValueLabel { tag: seed, used_ms: seed, expires_ms: u64::MAX };
+    flash.append(value(seed, len).into(), label, ValueOrigin::Memory, 0)
 }
 
-fn begin_read(flash: &Flash, extent: Extent, seed: u64) -> PendingRead {
-    flash.read(extent, seed, || vec![0; extent.len]).unwrap()
+fn begin_read(flash: &Flash, extent: Extent) -> PendingRead {
+    flash.read(extent, DiskPriority::Client, || vec![0; extent.len]).unwrap()
 }
 
 fn fault(flash: &Flash) -> Option<DiskFault> {
@@ -41,7 +42,7 @@ struct Rig {
 
 impl Rig {
     fn new() -> Self {
-        Self { flash: Flash::new(CAPACITY, QUEUE_BYTES), disk: MemoryDisk::default() }
+        Self { flash: Flash::new(CAPACITY, QUEUE_BYTES, 1), disk: MemoryDisk::default() }
     }
 
     /// Adds a value, and another one that pushes it out of the queue.
@@ -54,8 +55,8 @@ impl Rig {
         extent
     }
 
-    fn read(&self, extent: Extent, seed: u64) -> ReadResult {
-        let read = begin_read(&self.flash, extent, seed);
+    fn read(&self, extent: Extent) -> ReadResult {
+        let read = begin_read(&self.flash, extent);
         self.disk.serve(&self.flash);
         let Poll::Ready(result) = read.poll(Waker::noop()) else { panic!("the read is pending") };
         result
@@ -63,7 +64,7 @@ impl Rig {
 }
 
 #[test]
-fn values_of_any_length_are_read_back_until_the_log_comes_round() {
+fn values_of_any_length_are_read_back_until_their_pages_are_the_oldest() {
     let rig = Rig::new();
     let lengths = [1, 511, 4088, 4089, 70_000, 1_100_000].into_iter().cycle();
     let mut extents = Vec::new();
@@ -71,47 +72,113 @@ fn values_of_any_length_are_read_back_until_the_log_comes_round() {
     for (seed, len) in (0..120).zip(lengths) {
         extents.push(append(&rig.flash, seed, len).unwrap());
         bytes += len as u64;
-        assert_eq!(rig.read(extents[seed as usize], seed), Ok(value(seed, len)));
+        assert_eq!(rig.read(extents[seed as usize]), Ok(value(seed, len)));
     }
     let kept = extents.iter().position(|&extent| rig.flash.has(extent)).unwrap();
-    assert!(rig.flash.head() - extents[kept - 1].position > CAPACITY);
+    assert!(extents[119].end() - extents[kept - 1].position > CAPACITY - (64 << 10));
     for (seed, &extent) in (0..).zip(&extents) {
         let is_kept = seed >= kept as u64;
-        let expected = is_kept.then(|| value(seed, extent.len)).ok_or(FlashReadError::Overwritten);
-        assert!(rig.read(extent, seed) == expected, "{seed}");
+        let expected = is_kept.then(|| value(seed, extent.len)).ok_or(FlashReadError::Gone);
+        assert!(rig.read(extent) == expected, "{seed}");
     }
+    let overwritten = rig.flash.take_gone().overwritten;
+    assert!(
+        (0..kept as u64).eq(overwritten.chunk_by(|a, b| a.tag == b.tag).map(|same| same[0].tag))
+    );
     let stats = rig.flash.stats();
     assert!(stats.written_bytes < bytes + bytes / 20, "{stats:?}");
     assert_eq!(stats.trouble, None);
 }
 
 #[test]
+fn pages_whose_values_were_released_are_reused_first() {
+    let rig = Rig::new();
+    let oldest = rig.store(1, 100_000);
+    for seed in 2..400 {
+        let extent = append(&rig.flash, seed, 100_000).unwrap();
+        rig.disk.serve(&rig.flash);
+        rig.flash.release(extent);
+    }
+    assert!(rig.read(oldest) == Ok(value(1, 100_000)));
+    assert!(rig.flash.memory_bytes() < 32 << 10);
+}
+
+#[test]
+fn background_reads_of_neighbours_are_merged_and_wait_for_clients() {
+    let rig = Rig::new();
+    let extents: Vec<_> = (0..600).map(|seed| append(&rig.flash, seed, 1000).unwrap()).collect();
+    rig.store(0, 100);
+    let begin =
+        |&extent| rig.flash.read(extent, DiskPriority::Background, || vec![0; 1000]).unwrap();
+    let reads: Vec<_> = extents.iter().step_by(3).map(begin).collect();
+    let of_client = begin_read(&rig.flash, extents[1]);
+    rig.disk.serve_some(&rig.flash, 1);
+    assert!(of_client.poll(Waker::noop()).is_ready() && reads[0].poll(Waker::noop()).is_pending());
+    rig.disk.serve(&rig.flash);
+    for (seed, read) in (0..).step_by(3).zip(reads) {
+        assert!(read.poll(Waker::noop()) == Poll::Ready(Ok(value(seed, 1000))), "{seed}");
+    }
+    assert!(rig.disk.reads() < 15, "{} reads of ten pages", rig.disk.reads());
+}
+
+#[test]
+fn a_read_that_only_waits_in_the_queue_does_not_fail() {
+    let rig = Rig::new();
+    let extent = rig.store(1, 1000);
+    let reads: Vec<_> = (0..100).map(|_| begin_read(&rig.flash, extent)).collect();
+    for _ in 0..4 * TICKS_PER_S {
+        rig.disk.serve_some(&rig.flash, 1);
+        rig.flash.tick();
+    }
+    assert!(!reads.iter().any(PendingRead::is_stalled));
+    let outcomes = [25, 99].map(|at| reads[at].poll(Waker::noop()).map(Result::err));
+    assert_eq!(outcomes, [None, Some(FlashReadError::Busy)].map(Poll::Ready));
+    assert_eq!(rig.flash.stats().failed_reads, 0);
+}
+
+#[test]
+fn a_read_that_nobody_waits_for_does_not_reach_the_disk() {
+    let rig = Rig::new();
+    drop(begin_read(&rig.flash, rig.store(1, 1000)));
+    rig.disk.serve(&rig.flash);
+    assert_eq!(rig.disk.reads(), 0);
+}
+
+#[test]
 fn a_value_that_is_overwritten_during_its_read_is_not_called_corrupt() {
     let rig = Rig::new();
-    let read = begin_read(&rig.flash, rig.store(1, 1000), 1);
-    while rig.flash.head() < CAPACITY + 500_000 {
-        append(&rig.flash, 2, 100_000).unwrap();
-        rig.flash.perform_write(&rig.disk, &mut BlockBuffer::default());
+    let read = begin_read(&rig.flash, rig.store(1, 1000));
+    while append(&rig.flash, 2, 100_000).unwrap().position % (1 << 40) < CAPACITY + 500_000 {
+        while rig.flash.perform_write(&rig.disk, &mut BlockBuffer::default()) {}
     }
     rig.disk.serve(&rig.flash);
-    assert_eq!(read.poll(Waker::noop()), Poll::Ready(Err(FlashReadError::Overwritten)));
+    assert_eq!(read.poll(Waker::noop()), Poll::Ready(Err(FlashReadError::Gone)));
     assert_eq!(fault(&rig.flash), None);
 }
 
 #[test]
-fn a_flipped_bit_or_another_seed_is_noticed() {
-    let rig = Rig::new();
-    let extent = rig.store(1, 3000);
-    assert_eq!(rig.read(extent, 2), Err(FlashReadError::Corrupt));
+fn a_value_with_a_flipped_bit_is_lost_and_has_its_page_checked() {
     for bit in [0, 63, 64, 8 * 3008 - 1] {
+        let rig = Rig::new();
+        let extent = rig.store(7, 3000);
         rig.disk.flip_bits(|| Some(bit));
-        assert_eq!(rig.read(extent, 1), Err(FlashReadError::Corrupt), "{bit}");
-        rig.disk.flip_bits(|| Some(bit));
+        let errors = [(); 2].map(|()| rig.read(extent).err());
+        assert_eq!(errors, [FlashReadError::Corrupt, FlashReadError::Gone].map(Some), "{bit}");
+        assert_eq!(rig.flash.take_gone().lost, [PageValue { tag: 7, position: extent.position }]);
+        assert_eq!(rig.flash.next_job(0, true).map(|job| job.task), Some(PageTask::Check));
+        assert_eq!(fault(&rig.flash), Some(DiskFault::Corrupt));
+        pass(&rig.flash, 60 * TICKS_PER_S);
+        assert_eq!(fault(&rig.flash), None);
     }
-    assert_eq!(rig.read(extent, 1), Ok(value(1, 3000)));
-    assert_eq!(fault(&rig.flash), Some(DiskFault::Corrupt));
-    pass(&rig.flash, 60 * TICKS_PER_S);
-    assert_eq!(fault(&rig.flash), None);
+}
+
+#[test]
+fn what_another_log_has_left_in_the_file_does_not_pass() {
+    let rig = Rig::new();
+    rig.store(1, 3000);
+    let other = Rig { flash: Flash::new(CAPACITY, QUEUE_BYTES, 2), disk: MemoryDisk::default() };
+    let extent = other.store(1, 3000);
+    assert_eq!(Rig { disk: rig.disk, ..other }.read(extent), Err(FlashReadError::Corrupt));
 }
 
 #[test]
@@ -123,9 +190,9 @@ fn writers_are_slowed_down_briefly_before_values_are_refused() {
         }
         flash.backlog(pace).unwrap()
     };
-    let background = fill_until(WritePace::Background);
-    assert!(flash.backlog(WritePace::Client).is_none());
-    let client = fill_until(WritePace::Client);
+    let background = fill_until(DiskPriority::Background);
+    assert!(flash.backlog(DiskPriority::Client).is_none());
+    let client = fill_until(DiskPriority::Client);
     let are_over = || [client, background].map(|backlog| flash.is_over(backlog, Waker::noop()));
     assert_eq!(are_over(), [false, false]);
     while append(&flash, 1, 10_000).is_some() {}
@@ -142,25 +209,27 @@ fn nobody_waits_for_a_disk_that_hangs_and_it_is_used_again_when_it_is_back() {
     let rig = Rig::new();
     let extent = rig.store(1, 5000);
     let queued = append(&rig.flash, 2, QUEUE_BYTES).unwrap();
-    let first = begin_read(&rig.flash, extent, 1);
-    pass(&rig.flash, TICKS_PER_S);
-    assert!(first.poll(Waker::noop()).is_pending());
+    let first = begin_read(&rig.flash, extent);
     rig.flash.tick();
-    for read in [first, begin_read(&rig.flash, extent, 1), begin_read(&rig.flash, extent, 1)] {
+    assert!(!first.is_stalled());
+    pass(&rig.flash, TICKS_PER_S - 1);
+    assert!(first.poll(Waker::noop()).is_pending() && first.is_stalled());
+    rig.flash.tick();
+    for read in [first, begin_read(&rig.flash, extent), begin_read(&rig.flash, extent)] {
         assert_eq!(read.poll(Waker::noop()), Poll::Ready(Err(FlashReadError::Failed)));
     }
     assert_eq!(rig.flash.stats().pending_reads, 1, "one read finds out when the disk is back");
-    assert!(rig.flash.backlog(WritePace::Background).is_none());
-    assert!(matches!(begin_read(&rig.flash, queued, 2).poll(Waker::noop()), Poll::Ready(Ok(_))));
+    assert!(rig.flash.backlog(DiskPriority::Background).is_none());
+    assert!(matches!(begin_read(&rig.flash, queued).poll(Waker::noop()), Poll::Ready(Ok(_))));
     assert_eq!(fault(&rig.flash), Some(DiskFault::Hung));
     rig.disk.serve(&rig.flash);
-    assert_eq!(rig.read(extent, 1), Ok(value(1, 5000)));
+    assert_eq!(rig.read(extent), Ok(value(1, 5000)));
     assert_eq!(fault(&rig.flash), Some(DiskFault::Slow));
 }
 
 #[test]
 fn a_failed_write_is_repeated_for_a_second_and_then_given_up() {
-    for (ticks, expected) in [(5, Ok(value(1, 100_000))), (10, Err(FlashReadError::Corrupt))] {
+    for (ticks, expected) in [(5, Ok(value(1, 100_000))), (10, Err(FlashReadError::Gone))] {
         let rig = Rig::new();
         rig.disk.fail(Some(io::ErrorKind::StorageFull));
         let extent = append(&rig.flash, 1, 100_000).unwrap();
@@ -170,7 +239,7 @@ fn a_failed_write_is_repeated_for_a_second_and_then_given_up() {
         }
         rig.disk.fail(None);
         rig.store(2, 100);
-        assert!(rig.read(extent, 1) == expected, "{ticks}");
+        assert!(rig.read(extent) == expected, "{ticks}");
         assert_eq!(
             (fault(&rig.flash), rig.flash.stats().failed_writes),
             (Some(DiskFault::Full), ticks)
@@ -182,7 +251,7 @@ fn a_failed_write_is_repeated_for_a_second_and_then_given_up() {
 fn reads_are_limited_until_their_values_are_dropped() {
     let rig = Rig::new();
     let extent = rig.store(1, 1 << 20);
-    let begin = || rig.flash.read(extent, 1, || vec![0; extent.len]);
+    let begin = || rig.flash.read(extent, DiskPriority::Client, || vec![0; extent.len]);
     let mut reads: Vec<_> = std::iter::from_fn(begin).take(100).collect();
     rig.disk.serve(&rig.flash);
     assert!(reads.len() == 32 && begin().is_none());
@@ -210,7 +279,7 @@ fn wait_for(read: &PendingRead) -> ReadResult {
 
 fn start(path: &std::path::Path) -> (Arc<Flash>, Arc<FlashFile>, FlashThreads) {
     let file = Arc::new(FlashFile::open(path, CAPACITY).unwrap());
-    let flash = Arc::new(Flash::new(file.capacity(), QUEUE_BYTES));
+    let flash = Arc::new(Flash::new(file.capacity(), QUEUE_BYTES, 1));
     let threads = FlashThreads::start(&flash, &file, 2).unwrap();
     (flash, file, threads)
 }
@@ -224,14 +293,15 @@ fn the_next_process_continues_a_log_that_was_stopped() {
     file.seal(7).unwrap();
     let extents = [600_000, 10].map(|len| append(&flash, 1, len).unwrap());
     assert!(threads.stop());
-    let head = flash.head();
+    let saved = flash.save();
     drop(file);
 
     let (flash, file, threads) = start(&path);
     assert_eq!(file.found_seal(), Some(7));
-    flash.resume(head);
+    assert!(!flash.resume(&saved[8..]) && flash.resume(&saved));
     for extent in extents {
-        assert!(wait_for(&begin_read(&flash, extent, 1)) == Ok(value(1, extent.len)));
+        assert_eq!(flash.restore(extent, ValueLabel::default()), extent);
+        assert!(wait_for(&begin_read(&flash, extent)) == Ok(value(1, extent.len)));
     }
     drop((threads, file));
     assert!(FlashFile::open(&path, u64::MAX).is_err());

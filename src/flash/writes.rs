@@ -3,13 +3,14 @@
 
 use crate::disk::{BLOCK_BYTES, BlockBuffer, IO_BYTES_MAX, copy_overlap};
 use crate::health::DiskFault;
-use crate::{CHECKSUM_BYTES, Extent, FlashStats, TICKS_PER_S, checksum};
+use crate::pages::{STREAMS, stream_of};
+use crate::{CHECKSUM_BYTES, DiskPriority, Extent, FlashStats, TICKS_PER_S};
 use bytes::Bytes;
 use ringcached_sync::Locked;
 use std::collections::VecDeque;
 use std::mem;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
@@ -26,30 +27,24 @@ const ATTEMPTS_MAX: u64 = TICKS_PER_S;
 /// A disk that has completed no write for this long hangs.
 const HUNG_TICKS: u64 = TICKS_PER_S;
 
+/// A disk whose last write has failed is tried again after this long, even if nothing has to be written.
+const RETRY_TICKS: u64 = 10 * TICKS_PER_S;
+
 /// In place of a backlog, this says that the disk is getting nowhere, so it is no use to wait for it.
 const STUCK: usize = usize::MAX;
-
-/// The kind of work that is about to cause writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WritePace {
-    /// A client. It is only slowed down shortly before values would be lost, and for a tick at most.
-    Client,
-    /// Work that nobody waits for. It gives way long before clients have to, and for up to two seconds.
-    Background,
-}
 
 /// A wait for the disk to catch up.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskBacklog {
-    pace: WritePace,
+    pace: DiskPriority,
     until_tick: u64,
 }
 
 impl DiskBacklog {
-    pub(crate) fn new(pace: WritePace, tick: u64) -> Self {
+    pub(crate) fn new(pace: DiskPriority, tick: u64) -> Self {
         let ticks = match pace {
-            WritePace::Client => 1,
-            WritePace::Background => 2 * TICKS_PER_S,
+            DiskPriority::Client => 1,
+            DiskPriority::Background => 2 * TICKS_PER_S,
         };
         Self { pace, until_tick: tick + ticks }
     }
@@ -57,26 +52,24 @@ impl DiskBacklog {
 
 #[derive(Debug)]
 pub(crate) struct WriteQueue {
-    capacity: u64,
+    value_bytes_max: usize,
+    page_bytes: u64,
     bytes_max: usize,
     state: Mutex<WriteQueueState>,
     has_work: Condvar,
-    /// It changes only under the lock, and so does the next one.
-    head: AtomicU64,
-    /// The unwritten bytes, or [`STUCK`].
+    /// The unwritten bytes, or [`STUCK`]. It changes only under the lock.
     backlog_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct WriteQueueState {
-    values: VecDeque<QueuedValue>,
+    streams: [StreamQueue; STREAMS],
+    /// The stream whose turn is next. A failed write is repeated before any other.
+    turn: usize,
     bytes: usize,
-    /// Everything before this position has been written or given up.
-    written: u64,
-    /// A tick has made the whole blocks before this position due.
-    due: u64,
     failed_attempts: u64,
     last_write: LastWrite,
+    ticks_since_write: u64,
     /// Ticks for which a write has been due without an answer from the disk.
     silent_ticks: u64,
     has_refused_lately: bool,
@@ -86,6 +79,22 @@ struct WriteQueueState {
     refused: u64,
     written_bytes: u64,
     failed: u64,
+}
+
+#[derive(Debug, Default)]
+struct StreamQueue {
+    values: VecDeque<QueuedValue>,
+    /// Everything before this position has been written or given up.
+    written: u64,
+    /// The whole blocks before this position are due.
+    due: u64,
+}
+
+impl StreamQueue {
+    /// The position after the last value.
+    fn head(&self) -> u64 {
+        self.values.back().map_or(self.written, |last| last.extent().end())
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,16 +117,16 @@ impl LastWrite {
 impl WriteQueueState {
     /// A long value must not fill the queue while it only waits for the next one to complete its last block.
     fn unwritten_bytes(&self) -> usize {
-        let written =
-            self.values.front().map_or(0, |first| self.written.saturating_sub(first.position));
-        self.bytes - written as usize
+        let written = |stream: &StreamQueue| {
+            stream.values.front().map_or(0, |first| stream.written.saturating_sub(first.position))
+        };
+        self.bytes - self.streams.iter().map(written).sum::<u64>() as usize
     }
 }
 
 #[derive(Clone, Debug)]
 struct QueuedValue {
     position: u64,
-    seed: u64,
     bytes: Bytes,
 }
 
@@ -131,25 +140,34 @@ impl QueuedValue {
 pub(crate) struct WriteBatch {
     range: Range<u64>,
     values: Vec<QueuedValue>,
+    is_last_attempt: bool,
 }
 
 impl WriteBatch {
-    pub(crate) fn position(&self) -> u64 {
-        self.range.start
+    pub(crate) fn range(&self) -> Range<u64> {
+        self.range.clone()
     }
 
-    pub(crate) fn fill<'a>(&self, buffer: &'a mut BlockBuffer) -> &'a [u8] {
+    pub(crate) fn extents(&self) -> impl Iterator<Item = Extent> {
+        self.values.iter().map(QueuedValue::extent)
+    }
+
+    /// Whether the values are given up if this write fails.
+    pub(crate) fn is_last_attempt(&self) -> bool {
+        self.is_last_attempt
+    }
+
+    pub(crate) fn fill<'a>(
+        &self,
+        buffer: &'a mut BlockBuffer,
+        checksum: impl Fn(&[u8], u64) -> u64,
+    ) -> &'a [u8] {
         let start = self.range.start;
         let blocks = buffer.blocks((self.range.end - start) as usize);
-        for &QueuedValue { position, seed, ref bytes } in &self.values {
+        for &QueuedValue { position, ref bytes } in &self.values {
             let value_position = position + CHECKSUM_BYTES as u64;
             if value_position > start {
-                copy_overlap(
-                    &checksum(bytes, seed, position).to_le_bytes(),
-                    position,
-                    blocks,
-                    start,
-                );
+                copy_overlap(&checksum(bytes, position).to_le_bytes(), position, blocks, start);
             }
             copy_overlap(bytes, value_position, blocks, start);
         }
@@ -158,33 +176,35 @@ impl WriteBatch {
 }
 
 impl WriteQueue {
-    pub(crate) fn new(capacity: u64, bytes_max: usize) -> Self {
+    pub(crate) fn new(capacity: u64, page_bytes: u64, bytes_max: usize) -> Self {
+        // Pages that wait for the disk can't be reused, so these limits keep half of them available.
+        let quarter = (capacity / 4) as usize;
         Self {
-            capacity,
-            // So the log never catches up with a value that is still queued.
-            bytes_max: bytes_max.min((capacity / 4) as usize),
+            value_bytes_max: quarter,
+            page_bytes,
+            bytes_max: bytes_max.min(quarter),
             state: Mutex::default(),
             has_work: Condvar::new(),
-            head: AtomicU64::new(0),
             backlog_bytes: AtomicUsize::new(0),
         }
     }
 
-    pub(crate) fn resume(&self, head: u64) {
-        let mut state = self.state.locked();
-        state.written = head.next_multiple_of(BLOCK_BYTES as u64);
-        self.head.store(state.written, Ordering::Relaxed);
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.bytes_max
     }
 
-    #[inline]
-    pub(crate) fn head(&self) -> u64 {
-        self.head.load(Ordering::Relaxed)
+    pub(crate) fn fits(&self, len: usize) -> bool {
+        len <= self.value_bytes_max
     }
 
-    pub(crate) fn push(&self, bytes: Bytes, seed: u64) -> Option<Extent> {
-        let len = (CHECKSUM_BYTES + bytes.len()) as u64;
+    /// `allocate` runs under the queue's lock, so that the values of a stream are queued in the order of their positions.
+    pub(crate) fn push(
+        &self,
+        bytes: Bytes,
+        allocate: impl FnOnce(usize) -> Option<Extent>,
+    ) -> Option<Extent> {
         let mut state = self.state.locked();
-        if len > self.capacity / 4 || state.is_closed {
+        if !self.fits(bytes.len()) || state.is_closed {
             return None;
         }
         if state.unwritten_bytes() >= self.bytes_max {
@@ -192,19 +212,14 @@ impl WriteQueue {
             state.has_refused_lately = true;
             return None;
         }
-        let was_idle = self.next_range(&state).is_none();
-        // A value never wraps around, so that one read finds it.
-        let head = self.head();
-        let fits = head % self.capacity + len <= self.capacity;
-        let position = if fits { head } else { head.next_multiple_of(self.capacity) };
-        let value = QueuedValue { position, seed, bytes };
-        let extent = value.extent();
-        self.head.store(extent.end(), Ordering::Relaxed);
+        let extent = allocate(bytes.len())?;
+        let stream = &mut state.streams[stream_of(extent.position)];
+        let was_idle = self.due_range(stream).is_none();
+        stream.values.push_back(QueuedValue { position: extent.position, bytes });
+        let has_become_due = was_idle && self.due_range(stream).is_some();
         state.bytes += extent.len + BESIDE_VALUE_BYTES;
-        state.values.push_back(value);
         state.appended += 1;
         self.publish_backlog(&state);
-        let has_become_due = was_idle && self.next_range(&state).is_some();
         drop(state);
         if has_become_due {
             self.has_work.notify_all();
@@ -214,27 +229,30 @@ impl WriteQueue {
 
     pub(crate) fn queued_value(&self, extent: Extent) -> Option<Bytes> {
         let state = self.state.locked();
-        let at =
-            state.values.binary_search_by_key(&extent.position, |value| value.position).ok()?;
-        Some(&state.values[at])
-            .filter(|value| value.extent() == extent)
-            .map(|value| value.bytes.clone())
+        let values = &state.streams.get(stream_of(extent.position))?.values;
+        let at = values.binary_search_by_key(&extent.position, |value| value.position).ok()?;
+        Some(&values[at]).filter(|value| value.extent() == extent).map(|value| value.bytes.clone())
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.backlog_bytes.load(Ordering::Relaxed) == STUCK
     }
 
     #[inline]
-    pub(crate) fn is_backed_up(&self, pace: WritePace) -> bool {
+    pub(crate) fn is_backed_up(&self, pace: DiskPriority) -> bool {
         (self.backlog_bytes_max(pace)..STUCK).contains(&self.backlog_bytes.load(Ordering::Relaxed))
     }
 
     pub(crate) fn is_nearly_empty(&self) -> bool {
-        self.backlog_bytes.load(Ordering::Relaxed) < self.backlog_bytes_max(WritePace::Background)
+        self.backlog_bytes.load(Ordering::Relaxed)
+            < self.backlog_bytes_max(DiskPriority::Background)
     }
 
     #[inline]
-    fn backlog_bytes_max(&self, pace: WritePace) -> usize {
+    fn backlog_bytes_max(&self, pace: DiskPriority) -> usize {
         match pace {
-            WritePace::Client => self.bytes_max / 4 * 3,
-            WritePace::Background => self.bytes_max / 8,
+            DiskPriority::Client => self.bytes_max / 4 * 3,
+            DiskPriority::Background => self.bytes_max / 8,
         }
     }
 
@@ -253,30 +271,46 @@ impl WriteQueue {
         is_over
     }
 
+    /// The blocks of a stream that are due to be written. They are all on one page.
+    fn due_range(&self, stream: &StreamQueue) -> Option<Range<u64>> {
+        let block_start = |position| position - position % BLOCK_BYTES as u64;
+        let start = stream.written.max(block_start(stream.values.front()?.position));
+        let end = block_start(stream.head().max(stream.due));
+        // All streams together must stay below the backlog at which background work waits.
+        let batch_bytes_min = BATCH_BYTES_MIN.min(self.bytes_max / 64).max(BLOCK_BYTES) as u64;
+        let is_due = start < block_start(stream.due) || end >= start + batch_bytes_min;
+        let page_end = (start + 1).next_multiple_of(self.page_bytes);
+        is_due.then(|| start..end.min(page_end).min(start + IO_BYTES_MAX as u64))
+    }
+
     /// The blocks that are due to be written next.
     fn next_range(&self, state: &WriteQueueState) -> Option<Range<u64>> {
-        let block_start = |position| position - position % BLOCK_BYTES as u64;
-        // The end of the file may have stayed empty.
-        let start = state.written.max(block_start(state.values.front()?.position));
-        let head = block_start(self.head());
-        let batch_bytes_min = BATCH_BYTES_MIN.min(self.bytes_max / 16).max(BLOCK_BYTES) as u64;
-        let is_due = start < block_start(state.due) || head >= start + batch_bytes_min;
-        let file_end = (start + 1).next_multiple_of(self.capacity);
-        (is_due && state.last_write != LastWrite::JustFailed)
-            .then(|| start..head.min(file_end).min(start + IO_BYTES_MAX as u64))
+        if state.last_write == LastWrite::JustFailed {
+            return None;
+        }
+        let (before, after) = state.streams.split_at(state.turn);
+        after.iter().chain(before).find_map(|stream| self.due_range(stream))
     }
 
     pub(crate) fn take_batch(&self) -> Option<WriteBatch> {
         let state = self.state.locked();
         let range = self.next_range(&state)?;
-        let values = state.values.iter().take_while(|value| value.position < range.end);
-        Some(WriteBatch { values: values.cloned().collect(), range })
+        let values = state.streams[stream_of(range.start)].values.iter();
+        let values = values.take_while(|value| value.position < range.end).cloned().collect();
+        Some(WriteBatch {
+            range,
+            values,
+            is_last_attempt: state.failed_attempts + 1 >= ATTEMPTS_MAX,
+        })
     }
 
     /// Takes the disk's answer to a batch.
-    pub(crate) fn finish(&self, WriteBatch { range, .. }: &WriteBatch, is_written: bool) {
+    pub(crate) fn finish(&self, batch: &WriteBatch, is_written: bool) {
+        let range = batch.range();
         let mut state = self.state.locked();
         state.silent_ticks = 0;
+        state.ticks_since_write = 0;
+        state.turn = stream_of(range.start);
         state.last_write = if is_written { LastWrite::Succeeded } else { LastWrite::JustFailed };
         if is_written {
             state.written_bytes += range.end - range.start;
@@ -284,13 +318,15 @@ impl WriteQueue {
             state.failed += 1;
             state.failed_attempts += 1;
         }
-        if is_written || state.failed_attempts >= ATTEMPTS_MAX {
+        if is_written || batch.is_last_attempt {
             state.failed_attempts = 0;
-            state.written = range.end;
+            state.turn = (state.turn + 1) % STREAMS;
+            let stream = &mut state.streams[stream_of(range.start)];
+            stream.written = range.end;
             // The batch has clones of the values, so their memory is freed outside the lock.
-            let done = state.values.partition_point(|value| value.extent().end() <= range.end);
+            let done = stream.values.partition_point(|value| value.extent().end() <= range.end);
             let sizes =
-                state.values.drain(..done).map(|value| value.bytes.len() + BESIDE_VALUE_BYTES);
+                stream.values.drain(..done).map(|value| value.bytes.len() + BESIDE_VALUE_BYTES);
             state.bytes -= sizes.sum::<usize>();
         }
         self.wake_waiters(state);
@@ -299,8 +335,14 @@ impl WriteQueue {
     pub(crate) fn tick(&self) -> Option<DiskFault> {
         let mut state = self.state.locked();
         state.silent_ticks += u64::from(self.next_range(&state).is_some());
-        state.due = self.head();
+        for stream in &mut state.streams {
+            stream.due = stream.due.max(stream.head());
+        }
         state.last_write.end_pause();
+        state.ticks_since_write += 1;
+        if state.ticks_since_write >= RETRY_TICKS {
+            state.last_write = LastWrite::Succeeded;
+        }
         let has_refused = mem::take(&mut state.has_refused_lately);
         let is_hung = state.silent_ticks >= HUNG_TICKS;
         self.wake_waiters(state);
@@ -329,8 +371,9 @@ impl WriteQueue {
         let mut state = self.state.locked();
         state.is_closed = true;
         state.last_write.end_pause();
-        state.due = self.head().next_multiple_of(BLOCK_BYTES as u64);
-        self.head.store(state.due, Ordering::Relaxed);
+        for stream in &mut state.streams {
+            stream.due = stream.head().next_multiple_of(BLOCK_BYTES as u64);
+        }
         self.has_work.notify_all();
     }
 
@@ -344,12 +387,8 @@ impl WriteQueue {
         !state.is_closed || self.next_range(&state).is_some()
     }
 
-    pub(crate) fn written(&self) -> u64 {
-        self.state.locked().written
-    }
-
     pub(crate) fn is_empty(&self) -> bool {
-        self.state.locked().values.is_empty()
+        self.state.locked().bytes == 0
     }
 
     pub(crate) fn add_to(&self, totals: &mut FlashStats) {

@@ -14,6 +14,8 @@ pub struct Departure {
     pub fate: Fate,
     /// When it met that fate, in milliseconds since 1970 by the cluster's clock.
     pub since_ms: u64,
+    /// The seconds that it has asked to be waited for, beyond the grace period.
+    pub restart_s: u16,
     /// The node's name.
     pub name: String,
     /// Its failure zone.

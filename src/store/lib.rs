@@ -43,7 +43,7 @@ pub use replica::purge::{Purged, StoreRetirement};
 pub use replica::read_reports::StoreReadReports;
 pub use replica::recent_reads::RECENT_READS_MAX;
 pub use replica::retired::DropReason;
-pub use ringcached_flash::{DiskBacklog, Extent, FlashReadError, WritePace};
+pub use ringcached_flash::{DiskBacklog, DiskPriority, Extent, FlashReadError};
 pub use state::{Store, WalkPosition, lock_wait};
 pub use stats::evictions::Evicted;
 pub use stats::{Crawled, FlashItemStats, MissCounts, NamespaceStats, StoreStats};
@@ -138,6 +138,7 @@ impl Store {
             item_bytes_max: config.item_bytes_max,
             flush_at_ms: AtomicU64::new(0),
             crawler: CachePadded::default(),
+            cleaner: Mutex::default(),
             retention,
             retention_change: Mutex::default(),
         };
@@ -245,6 +246,12 @@ impl Store {
                 .index
                 .prefetch(hashes.iter().copied(), |place| self.shared.arena.prefetch(place));
         }
+    }
+
+    /// Like [`Store::prefetch`], for up to [`PREFETCH_MAX`] keys that are about to be stored for the first time.
+    pub fn prefetch_for_writes(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
+        hashes.clone().for_each(|hash| self.shared.digests.prefetch(hash));
+        self.shared.index.prefetch(hashes, |_| ());
     }
 
     /// Executes `op` on a key. `visit` gets the outcome, and the resulting item if there is one,

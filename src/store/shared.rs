@@ -19,9 +19,9 @@ use crate::values::pool::Pool;
 use crate::versions::late_flushes::LateFlushes;
 use crate::versions::prefix_floors::PrefixFloors;
 use crossbeam_utils::CachePadded;
-use ringcached_flash::Flash;
+use ringcached_flash::{Flash, ValueLabel};
 use ringcached_protocol::item::{
-    COUNTS_GRANTED, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
+    COUNTS_GRANTED, Expiry, HashedKey, Key, Outcome, Timestamp, VERSION_AHEAD_MS, Version,
 };
 use ringcached_ring::KeyHash;
 use ringcached_sync::atomic::{AtomicU64, Ordering};
@@ -138,6 +138,33 @@ impl StoreShared {
     #[inline]
     pub(crate) fn second(&self, now: Timestamp) -> u32 {
         now.unix_s().saturating_sub(self.epoch_s)
+    }
+
+    /// What the flash log has to know of a value. Its times are those of versions, so that they are comparable with
+    /// those of items that come from other nodes.
+    pub(crate) fn flash_label(&self, hash: KeyHash, record: Record<'_>) -> ValueLabel {
+        let meta = record.meta(self.epoch_s);
+        let label = self.unread_flash_label(hash, meta.version, meta.expiry);
+        let read_ms = if meta.fetched { self.version_ms_at(meta.accessed_s) } else { 0 };
+        ValueLabel { used_ms: label.used_ms.max(read_ms), ..label }
+    }
+
+    /// The label of a value that has not been read here, and so is as old as its version.
+    pub(crate) fn unread_flash_label(
+        &self,
+        hash: KeyHash,
+        version: Version,
+        expiry: Expiry,
+    ) -> ValueLabel {
+        let expires_ms = match expiry {
+            Expiry::Never => u64::MAX,
+            Expiry::At(unix_s) => self.version_ms_at(unix_s),
+        };
+        ValueLabel { tag: hash.0, used_ms: version.unix_ms(), expires_ms }
+    }
+
+    fn version_ms_at(&self, unix_s: u32) -> u64 {
+        self.version_time(Timestamp::from_unix_ms(u64::from(unix_s) * 1000)).unix_ms()
     }
 
     /// Counts a read of a record.
@@ -321,9 +348,10 @@ impl StoreShared {
     }
 
     /// Measures the index and returns its bytes. The stripes claim an average for each entry; the
-    /// excess is accounted for here.
+    /// excess is accounted for here, and so is the flash log's index of its pages.
     pub(crate) fn weigh_index(&self) -> usize {
         let (bytes, entries) = self.index.weigh();
+        let bytes = bytes + self.flash.as_ref().map_or(0, |flash| flash.memory_bytes());
         self.memory.set_index_surplus(bytes.saturating_sub(entries * ENTRY_BYTES));
         bytes
     }

@@ -1,5 +1,6 @@
 //! The parts of a store, and their locks.
 
+use crate::flash::cleaner::PageCleaner;
 use crate::log::RecordLog;
 use crate::log::arena::Segment;
 use crate::namespaces::retention::Retention;
@@ -23,6 +24,7 @@ pub struct Store {
     /// When a scheduled flush is due, in milliseconds since 1970; zero if none is scheduled.
     pub(crate) flush_at_ms: AtomicU64,
     pub(crate) crawler: CachePadded<Mutex<CrawlPosition>>,
+    pub(crate) cleaner: Mutex<PageCleaner>,
     /// The rules that all stripes have.
     pub(crate) retention: Published<Retention>,
     /// Keeps two changes of the rules apart.

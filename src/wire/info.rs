@@ -51,6 +51,7 @@ struct EncodedNodeInfo<'a> {
     is_warm: bool,
     saved_ring: u64,
     keeps_items: bool,
+    restart_s: u16,
     has_leftovers: bool,
     flush_floor: u64,
     build: &'a str,
@@ -157,6 +158,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             is_warm: info.is_warm,
             saved_ring: info.saved_ring,
             keeps_items: info.keeps_items,
+            restart_s: info.restart_s,
             has_leftovers: info.has_leftovers,
             flush_floor: info.flush_floor.0,
             build: &info.build,
@@ -200,6 +202,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             is_warm: encoded.is_warm,
             saved_ring: encoded.saved_ring,
             keeps_items: encoded.keeps_items,
+            restart_s: encoded.restart_s,
             has_leftovers: encoded.has_leftovers,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
@@ -263,6 +266,7 @@ mod tests {
             is_warm: true,
             saved_ring: 3,
             keeps_items: true,
+            restart_s: 40,
             has_leftovers: false,
             flush_floor: Version(9),
             build: "b".into(),
@@ -285,7 +289,7 @@ mod tests {
             &[1, 1],                             // admin: an IPv6 address
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4], // zone, weight, state, serves since
-            &[1, 3, 1, 0],       // warm, saved ring, keeps items, leftovers
+            &[1, 3, 1, 40, 0],   // warm, saved ring, keeps items, restart time, leftovers
             &[9, 1, b'b'],       // floor, build
             &[2, 1],             // fitness
             &[2, 5, 6],          // secrets
@@ -314,6 +318,7 @@ mod tests {
             is_warm: true,
             saved_ring: u64::MAX,
             keeps_items: true,
+            restart_s: u16::MAX,
             has_leftovers: true,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),

@@ -34,10 +34,10 @@ pub use hello::{
 };
 pub use info::{NODE_INFO_BYTES_MAX, NodeInfoError, decode_info, encode_info};
 pub use message::{
-    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, Execute, Executed,
-    Flush, FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest, Message,
-    PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Role,
-    SampledAccesses, SyncAnswer, SyncDone, WitnessJournal,
+    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, CopyCause, Execute,
+    Executed, Flush, FlushProposal, HandOverRemovals, Inspect, Inspected, Invalidate, LeaseRequest,
+    Message, PathProbe, PhaseApplied, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate,
+    Role, SampledAccesses, SyncAnswer, SyncDone, WitnessJournal,
 };
 pub use namespaces::NamespacesNotice;
 pub use outbox::{

@@ -112,6 +112,8 @@ pub enum Role {
     /// As a replica with a read lease. It refuses the read unless it has the item and would leave it
     /// as it is, because only the primary knows that there is no item, or grants a recache.
     ReplicaRead,
+    /// As a source of a value that the sender's disk has lost. The sender checks that it is of the right write.
+    ValueSource,
 }
 
 /// The replies to an [`Execute`], in order.
@@ -178,11 +180,21 @@ pub struct ReplicaBody<'a> {
     pub stale: bool,
     /// A client has won the right to recache the value.
     pub won: bool,
-    /// The copy was made by the write of this version. If the receiver has the version already, a
-    /// later `touch` has overtaken it.
-    pub is_first: bool,
+    /// What has made the copy.
+    pub cause: CopyCause,
     /// The value.
     pub value: &'a [u8],
+}
+
+/// What has made a copy of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum CopyCause {
+    /// A sync, or a request that has kept the value.
+    Later,
+    /// The write of this version. If the receiver has the version already, a later `touch` has overtaken it.
+    Write,
+    /// A `touch` of a value that is on flash. The value is left out.
+    TouchOnFlash,
 }
 
 /// Accepts or refuses a call, for example a [`Replicate`].

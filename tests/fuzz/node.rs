@@ -145,7 +145,7 @@ pub(crate) fn empty_store(node: NodeId) -> Store {
 /// Its crawler moves every value to flash.
 pub(crate) fn empty_store_with_flash(node: NodeId) -> Store {
     let flash = FlashTier {
-        log: Arc::new(Flash::new(FLASH_BYTES, FLASH_BYTES as usize)),
+        log: Arc::new(Flash::new(FLASH_BYTES, FLASH_BYTES as usize, 0)),
         policy: FlashPolicy { item_size: 1, item_age_s: Some(0), recache_rate: 1 },
     };
     Store::new(&StoreConfig { flash: Some(flash), ..store_config(node) }, START)
@@ -164,7 +164,7 @@ fn store_config(node: NodeId) -> StoreConfig {
     }
 }
 
-/// The metadata and the value of each key. For a value on flash, its place stands in.
+/// The metadata and the value of each key. For a value on flash, its length stands in.
 pub(crate) type Items = BTreeMap<Vec<u8>, (String, Vec<u8>)>;
 
 pub(crate) fn items(store: &Store, now: Timestamp) -> Items {
@@ -176,7 +176,7 @@ pub(crate) fn items(store: &Store, now: Timestamp) -> Items {
             let meta = format!("{:?}", (meta.flags, meta.cas, meta.expiry, meta.recache));
             let mut value = Vec::new();
             match found.extent() {
-                Some(extent) => value.extend(format!("{extent:?}").bytes()),
+                Some(extent) => value.extend(extent.len.to_le_bytes()),
                 None => found.append_value(&mut value),
             }
             items.insert(key.bytes().to_vec(), (meta, value));

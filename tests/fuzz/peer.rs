@@ -14,6 +14,7 @@ use ringcached_client::Bytes;
 use ringcached_cluster::{Cause, LivenessNotice, MemberEvent, NodeInfo};
 use ringcached_control::{ControlEffect, Controller};
 use ringcached_flash::testing::MemoryDisk;
+use ringcached_flash::{ValueLabel, ValueOrigin};
 use ringcached_links::Link;
 use ringcached_node::Settings;
 use ringcached_node::testing::NodeHost;
@@ -132,7 +133,9 @@ impl Peer {
         let store = &self.node.parts.replication.store;
         store.crawl(self.node.now(), u64::MAX);
         // Only whole blocks are written, so small values would stay in the queue.
-        let _ = store.flash().unwrap().log().append(Bytes::from_static(&[0; 4096]), 0);
+        let label = ValueLabel { expires_ms: u64::MAX, ..ValueLabel::default() };
+        let log = store.flash().unwrap().log();
+        let _ = log.append(Bytes::from_static(&[0; 4096]), label, ValueOrigin::Memory, 0);
         self.is_disk_hung = state == DiskState::Hung;
         self.disk.fail((state == DiskState::Failing).then_some(ErrorKind::Other));
         self.disk.flip_bits(|| (state == DiskState::Corrupt).then_some(0));
@@ -141,7 +144,7 @@ impl Peer {
     fn tick(&mut self) -> Result<(), RingError> {
         self.node.advance(TICK);
         if let Some(flash) = self.node.parts.replication.store.flash() {
-            flash.tick();
+            flash.tick(self.node.now());
             if !self.is_disk_hung {
                 self.disk.serve(flash.log());
             }
@@ -271,7 +274,8 @@ fn forged_messages_in_the_corpus_reach_the_store() {
 #[test]
 fn the_corpus_reaches_the_disk() {
     let stats = play(include_bytes!("corpus/peer/faulty-disk")).unwrap().ask("stats\r\n");
-    assert!(stats.contains("STAT badcrc_from_extstore 1\r\n"), "{stats}");
+    let corrupt = stats.lines().find_map(|line| line.strip_prefix("STAT badcrc_from_extstore "));
+    assert!(corrupt.is_some_and(|reads| reads != "0"), "{stats}");
 }
 
 #[test]

@@ -16,8 +16,8 @@ use ringcached_ring::NodeId;
 
 const ME: NodeId = NodeId(1);
 
-/// How that chunk begins: with its length and its kind.
-const FLASH_CHUNK: &[u8] = b"\x10\0\0\0\xf7\xff\xff\xff";
+/// How that chunk begins: with the end of its length, and its kind.
+const FLASH_CHUNK: &[u8] = b"\0\0\xf7\xff\xff\xff";
 
 pub(crate) fn check(input: &[u8]) {
     restart(input);
@@ -63,5 +63,6 @@ fn restart(input: &[u8]) -> Option<usize> {
 #[test]
 fn the_corpus_has_the_current_format() {
     assert_eq!(restart(include_bytes!("corpus/warm_file/every-chunk")), Some(2));
-    assert_eq!(restart(include_bytes!("corpus/warm_file/values-on-flash")), Some(2));
+    // One of these has lost its value, which another node may have.
+    assert_eq!(restart(include_bytes!("corpus/warm_file/values-on-flash")), Some(3));
 }

@@ -18,16 +18,22 @@ SPELL_S_MAX = 4
 
 
 class FaultyDisks:
-    """Changes what one of the disks does every moment, for as long as it is entered."""
+    """Changes what one of the disks does every moment, for as long as it is entered.
 
-    def __init__(self, folder, seed):
+    With `only_one`, that is always the disk of the same node, until it is removed.
+    """
+
+    def __init__(self, folder, seed, only_one):
         require_installed("cc")
         self.library = folder / "faulty_disk.so"
         source = Path(__file__).with_name("faulty_disk.c")
         output(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", self.library, source])
         self._folder = folder
         self._random = random.Random(seed)
-        self._policies = itertools.cycle(POLICIES)
+        self._policies = itertools.cycle(POLICIES[:1] if only_one else POLICIES)
+        self._only_one = only_one
+        self._states = []
+        self._lock = threading.Lock()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
@@ -43,14 +49,18 @@ class FaultyDisks:
         """Returns the flags and the environment for a new node."""
         state = self._folder / f"{name}.disk"
         state.write_text(".")
+        self._states.append(state)
         flags = [f"--flash={self._folder / name}.flash:{FLASH_MIB}m", *next(self._policies)]
         return flags, {"FAULTY_DISK": str(state)}
 
     def remove(self, name):
+        with self._lock:
+            self._states.remove(self._folder / f"{name}.disk")
         for suffix in "disk", "flash":
             (self._folder / f"{name}.{suffix}").unlink()
 
     def _run(self):
         while not self._stopping.wait(self._random.uniform(0, SPELL_S_MAX / 4)):
-            if states := sorted(self._folder.glob("*.disk")):
-                self._random.choice(states).write_text(self._random.choice(SPELLS))
+            with self._lock:
+                if states := self._states[:1] if self._only_one else self._states:
+                    self._random.choice(states).write_text(self._random.choice(SPELLS))

@@ -14,7 +14,8 @@
 The nodes run as a real cache does: their memory is full, and many items have short TTLs. A read may miss, but it must
 never return an old value or a wrong count. Items that nobody changes, in a namespace with reserved memory, have to
 survive every fault. With --ample-memory nothing expires or is evicted, and no acknowledged write may be lost either,
-so `overlap` and `blackout` are left out.
+so `overlap` and `blackout` are left out. If --flash comes with it, only one disk is faulty at a time, and no fault
+takes another node out of service.
 
 The seed determines each fault, its node and its duration. The script prints the seed and a line for each fault.
 Clients send requests to all nodes throughout and log them, and at the end `check-history` judges that log by the rules
@@ -85,6 +86,8 @@ FLASH_STATS = (
 READ_STATS = ("reads_from_replica", "reads_from_mirror", "reads_forwarded")
 HOT_READS_FORWARDED_MAX = 0.5
 UNTOUCHED_KEYS = [f"untouched-{number}" for number in range(6000)]
+# In these faults, every node serves until it has handed over its items.
+BESIDE_A_BAD_DISK = ("replace", "rotate", "upgrade")
 ALWAYS_ANSWERED = ("gets", "set", "delete")
 # The checker allows these, because a node may still execute a write after its client has given up.
 LATE_READS = re.compile(r"allowed: (\d+) reads of an unanswered write")
@@ -118,6 +121,8 @@ class NodeStats:
         for name in (*FORGETTING_STATS, *(FLASH_STATS if options.flash else ())):
             if not options.ample_memory and not self._total(name):
                 raise Failed(f"the run proves nothing, because `{name}` is 0")
+        if options.flash and not self._total("miss_from_extstore"):
+            raise Failed("the run proves nothing, because no read from a disk has failed")
         if options.hot_keys and self._read_share("reads_forwarded") > HOT_READS_FORWARDED_MAX:
             raise Failed("the run proves nothing, because most reads were forwarded")
 
@@ -303,7 +308,9 @@ def arguments():
             "namespaces evict and do without copies, so --ample-memory would find lost writes"
         )
     if options.flash and options.ample_memory:
-        parser.error("faulty disks lose items, so --ample-memory would find lost writes")
+        options.only = [name for name in options.only if name in BESIDE_A_BAD_DISK]
+        if not options.only:
+            parser.error("beside a bad disk, these faults may take away the last sound copy")
     if not options.proxies:
         options.only = [name for name in options.only if name != "upgrade"]
         if not options.only:
@@ -323,8 +330,9 @@ def main():
     log = folder / "history"
     note(f"seed {options.seed}; the history and the logs are in {folder}")
     config = Config(folder / "nodes.toml", options.copies, options.namespaces)
+    faulty = options.flash and FaultyDisks(folder, options.seed, only_one=options.ample_memory)
     with (
-        FaultyDisks(folder, options.seed) if options.flash else contextlib.nullcontext() as disks,
+        faulty or contextlib.nullcontext() as disks,
         create_cluster(options, config, disks, folder) as cluster,
     ):
         cluster.start(options.nodes)

@@ -42,7 +42,8 @@ fn write_outlook(out: &mut dyn Write, outlook: &Outlook) -> io::Result<()> {
         ForecastState::UsesFlash => {
             return writeln!(
                 out,
-                "No forecast: the simulation only knows memory, and this cluster also keeps values on flash."
+                "No forecast with flash. If items are evicted, enlarge the flash files if `ringcached status` shows them \
+                 nearly full, and otherwise raise -m."
             );
         }
         ForecastState::TooLittleData => "too few keys have been read lately",

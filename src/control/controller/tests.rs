@@ -368,7 +368,7 @@ fn accepts_copy(controller: &mut Controller, link: &Arc<Link>) -> bool {
         flags: 0,
         stale: false,
         won: false,
-        is_first: true,
+        cause: ringcached_wire::CopyCause::Write,
         value: b"v",
     };
     let version = START_MS << 21;

@@ -17,7 +17,7 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
+use ringcached_store::{Store, StoreStats};
 use std::collections::BTreeMap;
 use std::mem;
 
@@ -164,6 +164,10 @@ impl OwnState {
         if matches!(info.state, NodeState::Synced | NodeState::Serving) {
             info.serves_since = store.versions().version_time(now).unix_ms();
         }
+        // A node that shuts down announces by calls that it joins.
+        let stops =
+            info.keeps_items && matches!(info.state, NodeState::Stopping | NodeState::Joining);
+        info.restart_s = if stops { restart_time_s(&store.stats()) } else { 0 };
         let bytes = ringcached_wire::encode_info(&info).expect("the configuration was checked");
         let answers = out.call(called.keys().copied().collect(), ControlCall::Announce(bytes), now);
         self.announcement = Some(Announcement { info, answers, called });
@@ -206,4 +210,13 @@ impl OwnState {
     fn answered_announcement(&self) -> Option<&Announcement> {
         self.announcement.as_ref().filter(|last| last.answers.is_complete())
     }
+}
+
+/// How long a node may take to write its warm file and to read it again. That is several times what it needs on an idle
+/// machine: waiting too long only delays a repair, but giving up too soon copies the node's whole share.
+fn restart_time_s(store: &StoreStats) -> u16 {
+    const ITEMS_PER_S: u64 = 500_000;
+    /// A cheap cloud volume moves 125 MB a second, and the file passes it twice.
+    const BYTES_PER_S: u64 = 50_000_000;
+    (store.items / ITEMS_PER_S + store.bytes / BYTES_PER_S).try_into().unwrap_or(u16::MAX)
 }

@@ -299,7 +299,7 @@ impl ExecuteCall {
                 || batch.requests().state(number).relayed.is_some_and(is_relayed_again);
             (batch.request_to_send(number), is_repeated)
         });
-        match FlashWait::begin(worker, requests, room_bytes) {
+        match FlashWait::begin(worker, self.target.role, requests, room_bytes) {
             Some(wait) => Flight::Loading(wait, room_bytes),
             None => self.execute(worker, batch, room_bytes, None),
         }
@@ -421,11 +421,7 @@ fn end_attempt(
         }
         Ok(Reply::Failed(failure)) => AttemptOutcome::Answer(RequestAnswer::Failed(failure)),
         Ok(Reply::Postponed { value_len }) => postpone(worker, &request, state, room, value_len),
-        Ok(Reply::Unreadable) => {
-            state.unreadable.push(target.node);
-            AttemptOutcome::Refused
-        }
-        Ok(Reply::Refused) => {
+        Ok(Reply::Refused | Reply::Unreadable) => {
             state.refused_by = (target.role == Role::Primary).then_some(target.node);
             AttemptOutcome::Refused
         }

@@ -1,7 +1,7 @@
 //! Chooses the owner that is asked. Unlike a proxy, a node knows the view and the leases.
 //!
 //! Only the primary may execute a write. A read goes there too, but every owner that serves has each acknowledged
-//! write of a key, or nothing for it. So when the primary is silent, refuses or cannot load the value, another owner
+//! write of a key, or nothing for it. So when the primary is silent or refuses, another owner
 //! is asked, and the first answer counts.
 
 use super::calls::{CallTarget, ExecuteCalls};
@@ -26,8 +26,6 @@ pub(crate) struct RouteState {
     pub(crate) relayed: Option<WriteTag>,
     /// Set if the result is to be mirrored here.
     pub(crate) mirror: Option<Box<MirrorFetch>>,
-    /// The owners whose disks cannot return the value. They are not asked again.
-    pub(super) unreadable: Vec<NodeId>,
     /// The primary, if it has just refused a read. Its lease may have lapsed, but its copy is as good as any other.
     pub(super) refused_by: Option<NodeId>,
     /// The length of the copies for which the primary has had no room, if any.
@@ -97,11 +95,8 @@ impl<'a> OwnerRouter<'a> {
             return Some((replica, Role::ReplicaRead));
         }
         let refused_by = state.refused_by.take();
-        let is_free = |node: &NodeId| {
-            !next.asked.contains(&node.0)
-                && !next.tried.contains(&node.0)
-                && !state.unreadable.contains(node)
-        };
+        let is_free =
+            |node: &NodeId| !next.asked.contains(&node.0) && !next.tried.contains(&node.0);
         let primary = match primary {
             Primary::Me => Some(worker.router().me()),
             Primary::Other(node) => Some(node),
@@ -181,10 +176,7 @@ impl RequestRouter for OwnerRouter<'_> {
             return self.route_write(next, primary, state);
         }
         let Some((node, role)) = self.choose_reader(next, primary, state) else {
-            let primary = worker.router().view(|view| view.primary(hash));
-            let is_lost = next.asked.is_empty()
-                && primary.is_some_and(|node| state.unreadable.contains(&node));
-            return if is_lost { Route::Answer(RequestAnswer::MISS) } else { Route::NoNode };
+            return Route::NoNode;
         };
         state.was_routed = true;
         worker.counters().reads_hedged.add((role == Role::HedgedRead).into());

@@ -51,7 +51,7 @@ impl OpenFlash {
     pub(crate) fn open(config: &FlashConfig, memory_bytes: u64) -> Result<Self, FlashFileError> {
         let file = Arc::new(FlashFile::open(&config.path, config.bytes)?);
         let queue_bytes = (memory_bytes / QUEUE_PART).clamp(QUEUE_BYTES_MIN, QUEUE_BYTES_MAX);
-        let log = Arc::new(Flash::new(file.capacity(), queue_bytes as usize));
+        let log = Arc::new(Flash::new(file.capacity(), queue_bytes as usize, random_id().0));
         let threads = FlashThreads::start(&log, &file, config.readers.max(1))?;
         Ok(Self {
             tier: FlashTier { log, policy: config.policy },

@@ -216,12 +216,14 @@ fn add_departures(
         {
             continue;
         }
-        let Departure { fate, since_ms, .. } = departure;
+        let Departure { fate, since_ms, restart_s, .. } = departure;
         let owns_keys = view.roster().index_on_read_ring(node).is_some();
         if fate == Fate::Died || owns_keys || fate == Fate::Stopped && known.is_some() {
             let member = members.remove(&node).filter(|member| member.name.is_some());
             let down_for = Duration::from_millis(now_ms.saturating_sub(since_ms));
             let may_return = matches!(fate, Fate::Died | Fate::Stopped);
+            let restart_s = if fate == Fate::Stopped { restart_s.into() } else { 0 };
+            let grace = grace + Duration::from_secs(restart_s);
             let grace_left = if may_return { grace.checked_sub(down_for) } else { None };
             let member = MemberReport {
                 stopped: fate == Fate::Stopped,

@@ -96,7 +96,7 @@ impl Crawler {
 
     fn round(&mut self, now: Timestamp) {
         if let Some(flash) = self.store.flash() {
-            flash.tick();
+            flash.tick(now);
             log_disk_trouble(flash.log().trouble(), &mut self.disk_fault);
         }
         self.flushes.run_due(now);
@@ -136,7 +136,9 @@ fn log_disk_trouble(trouble: Option<DiskTrouble>, logged: &mut Option<DiskFault>
     match trouble {
         Some(trouble) if Some(trouble.fault) > *logged => {
             *logged = Some(trouble.fault);
-            warn!("flash file: {trouble}. The items on it may miss, or be read from other nodes");
+            warn!(
+                "flash file: {trouble}. Its values are read from their other owners, and miss if they have none"
+            );
         }
         None if logged.take().is_some() => info!("flash file: the disk has worked for a minute"),
         _ => {}

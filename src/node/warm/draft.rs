@@ -13,6 +13,15 @@ const MODE: u32 = 0o600;
 /// How often to open the draft again if another process turns it into the warm file at that moment.
 const TRIES: u32 = 8;
 
+/// Why a file of another user isn't used.
+pub(super) const OTHER_OWNER: &str =
+    "it belongs to another user, who could read or change the items: remove it";
+
+/// Whether a file belongs to the user of this process.
+pub(super) fn is_own(file: &fs::Metadata) -> bool {
+    file.uid() == rustix::process::geteuid().as_raw()
+}
+
 /// A locked, empty draft, which is removed when dropped.
 #[derive(Debug)]
 pub(super) struct DraftFile {
@@ -45,6 +54,9 @@ impl DraftFile {
                 .mode(MODE)
                 .custom_flags(OFlags::NOFOLLOW.bits() as i32);
             let file = options.open(&path).map_err(|why| with_path(&path, "cannot write", &why))?;
+            if !is_own(&file.metadata()?) {
+                return Err(with_path(&path, "cannot write", &io::Error::other(OTHER_OWNER)));
+            }
             if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
                 return Err(taken());
             }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 64 | header: `ringwarm`, format, origin, time of writing, last flush, checksum |
 //! | … | a chunk with the namespaces, as text |
-//! | … | a chunk with the seal of the flash file (8) and the head of its log (8) |
+//! | … | a chunk with the seal of the flash file (8) and the state of its log |
 //! | … | chunks of items |
 //! | … | chunks of what the node has forgotten |
 //! | … | chunks of the floors of flushed prefixes |
@@ -75,9 +75,6 @@ const FETCHED: u8 = 8;
 const ON_FLASH: u8 = 16;
 const ITEM_FLAGS: u8 = TOMBSTONE | STALE | WON | FETCHED | ON_FLASH;
 
-/// No disk takes this many bytes in its life, and a log can go on from here for as long again.
-const FLASH_POSITION_MAX: u64 = 1 << 62;
-
 /// The node whose memory a file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FileOrigin {
@@ -127,6 +124,9 @@ pub(super) enum ReadError {
     RanAlone,
     #[error("it belongs to a node with a different --node-id")]
     OtherNode,
+    /// Another process has used the flash file since. A node that joins others learns from them what has changed meanwhile.
+    #[error("the flash file is from another run, so one of the two files is an old copy")]
+    OtherRun,
     #[error(transparent)]
     Io(io::Error),
 }
@@ -313,13 +313,13 @@ pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
     Some(Item { key, copied, is_fetched: item_flags & FETCHED != 0, extent })
 }
 
-/// Reads the seal of a flash file and the head of its log, and advances `rest` behind them.
-pub(super) fn flash_log(rest: &mut &[u8]) -> Option<(u64, u64)> {
-    Some((u64(rest)?, flash_position(rest)?))
+/// Reads the seal of a flash file, and advances `rest` behind it.
+pub(super) fn flash_seal(rest: &mut &[u8]) -> Option<u64> {
+    u64(rest)
 }
 
 fn flash_position(rest: &mut &[u8]) -> Option<u64> {
-    u64(rest).filter(|&position| position <= FLASH_POSITION_MAX)
+    u64(rest).filter(|&position| position <= Extent::NOWHERE)
 }
 
 /// Bytes of one slot in a chunk of what was forgotten.

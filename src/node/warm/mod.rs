@@ -18,7 +18,7 @@ mod tests;
 pub(crate) mod write;
 
 use crate::server::cluster_config::ClusterConfig;
-use draft::{DraftFile, with_path, with_suffix};
+use draft::{DraftFile, OTHER_OWNER, is_own, with_path, with_suffix};
 use format::{FileHeader, FileOrigin, ReadError};
 use read::{ReadIn, Requirements};
 use ringcached_cluster::{ClusterView, NodeState};
@@ -295,8 +295,11 @@ fn open(path: &Path) -> Result<Option<(BufReader<File>, u64)>, ReadError> {
         Ok(_) => {}
     }
     let file = File::open(path).map_err(ReadError::Io)?;
-    let bytes = file.metadata().map_err(ReadError::Io)?.len();
-    Ok(Some((BufReader::new(file), bytes)))
+    let found = file.metadata().map_err(ReadError::Io)?;
+    if !is_own(&found) {
+        return Err(ReadError::Io(io::Error::other(OTHER_OWNER)));
+    }
+    Ok(Some((BufReader::new(file), found.len())))
 }
 
 fn read_summary(path: &Path, read_in: &ReadIn, took: Duration) -> String {

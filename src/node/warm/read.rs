@@ -5,14 +5,16 @@ use super::SavedClusterState;
 use super::format::{
     BESIDE_VALUE_BYTES_MAX, CHUNK_HEAD_BYTES, ChecksumSeeds, ChunkHead, EPOCHS, FLASH, FileHeader,
     FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS,
-    REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, flash_log, forgotten, item,
+    REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, flash_seal, forgotten, item,
 };
 use ringcached_flash::TICKS_PER_S;
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_replication::decode_floors;
 use ringcached_ring::{NODES_MAX, RING_BYTES_MAX, Ring};
-use ringcached_store::{INLINE_VALUE_BYTES_MAX, MergeOutcome, Store, StoreFlash, WritePace};
+use ringcached_store::{
+    DiskPriority, INLINE_VALUE_BYTES_MAX, MergeOutcome, PREFETCH_MAX, Store, StoreFlash,
+};
 use ringcached_wire::SavedOutbox;
 use std::io::Read;
 use std::time::Duration;
@@ -101,10 +103,10 @@ pub(super) fn read(
 /// wait ends if the disk hangs or fails.
 fn wait_for_disk(store: &Store) {
     while let Some(flash) = store.flash()
-        && flash.log().backlog(WritePace::Client).is_some()
+        && flash.log().backlog(DiskPriority::Client).is_some()
     {
         thread::sleep(Duration::from_secs(1) / TICKS_PER_S as u32);
-        flash.tick();
+        flash.log().tick();
     }
 }
 
@@ -210,10 +212,28 @@ impl<'a, R: Read> Reading<'a, R> {
         if sum.digest() != head.sum {
             return Err(ReadError::Damaged);
         }
-        self.apply_chunk(head.items, &body).ok_or(ReadError::Damaged)?;
+        if head.items == FLASH {
+            self.resume_flash(&body)?;
+        } else {
+            self.apply_chunk(head.items, &body).ok_or(ReadError::Damaged)?;
+        }
         // The buffer of a large chunk is not kept for the next one.
         if body.capacity() <= 2 * WARM_CHUNK_BYTES {
             self.body = body;
+        }
+        Ok(())
+    }
+
+    fn resume_flash(&mut self, mut body: &[u8]) -> Result<(), ReadError> {
+        let seal = flash_seal(&mut body).ok_or(ReadError::Damaged)?;
+        match self.wanted.flash_seal {
+            Some(found) if found == seal => {
+                let flash = self.store.flash().filter(|flash| flash.log().resume(body));
+                self.flash = Some(flash.ok_or(ReadError::Damaged)?);
+            }
+            // A file that no process has claimed has the seal zero.
+            Some(1..) if !self.wanted.joins => return Err(ReadError::OtherRun),
+            _ => {}
         }
         Ok(())
     }
@@ -240,14 +260,6 @@ impl<'a, R: Read> Reading<'a, R> {
             OUTDATED_SEEDS => {
                 self.read_in.cluster.members.replace_seeds = mem::take(&mut body) == [1];
             }
-            FLASH => {
-                let (seal, head) = flash_log(&mut body)?;
-                let is_unused = |flash: &StoreFlash<'_>| flash.log().head() == 0;
-                if self.wanted.flash_seal == Some(seal) {
-                    self.flash = self.store.flash().filter(is_unused);
-                    self.flash?.log().resume(head);
-                }
-            }
             EPOCHS => self.epochs.extend(mem::take(&mut body)),
             0 => {
                 while !body.is_empty() {
@@ -256,8 +268,17 @@ impl<'a, R: Read> Reading<'a, R> {
                 }
             }
             _ => {
-                for _ in 0..items {
-                    self.store_item(&item(&mut body)?);
+                // Each item waits for memory several times, and a batch waits for all of them at once.
+                let mut batch = Vec::with_capacity(PREFETCH_MAX);
+                for first in (0..items).step_by(PREFETCH_MAX) {
+                    for _ in (first..items).take(PREFETCH_MAX) {
+                        let item = item(&mut body)?;
+                        batch.push((HashedKey::new(self.wanted.seed, item.key), item));
+                    }
+                    self.store.prefetch_for_writes(batch.iter().map(|(key, _)| key.hash));
+                    for (key, item) in batch.drain(..) {
+                        self.store_item(key, &item);
+                    }
                 }
             }
         }
@@ -282,13 +303,12 @@ impl<'a, R: Read> Reading<'a, R> {
         Ok(())
     }
 
-    fn store_item(&mut self, item: &Item<'_>) {
-        let &Item { key, copied, is_fetched, extent } = item;
+    fn store_item(&mut self, key: HashedKey<'_>, item: &Item<'_>) {
+        let &Item { copied, is_fetched, extent, .. } = item;
         let now = self.wanted.now;
         let is_item = u64::from(copied.body.is_some());
         let expiry = copied.expiry.by_other_clock(self.written, self.written.min(now));
         let copied = ReplicatedItem { expiry, ..copied };
-        let key = HashedKey::new(self.wanted.seed, key);
         let replica = self.store.replica();
         let forget = || replica.forgotten().raise(replica.slot(key.hash), copied.version);
         if copied.expiry.has_passed(now) {

@@ -6,11 +6,12 @@ use super::format::{
     append_forgotten,
 };
 use ringcached_control::SavedMembers;
+use ringcached_flash::{Extent, Flash};
 use ringcached_protocol::item::{Key, Meta, Timestamp, Version};
 use ringcached_recovery::Exporter;
 use ringcached_recovery::epochs::EpochReport;
 use ringcached_ring::Ring;
-use ringcached_store::{FullWalk, Store, StoredItem};
+use ringcached_store::{FullWalk, Store, StoreFlash, StoredItem};
 use ringcached_wire::{PrefixFlush, SavedOutbox};
 use std::io::{self, Write};
 use std::mem;
@@ -55,6 +56,7 @@ pub(super) fn write(
     let mut writing = Writing {
         to,
         is_cut_short,
+        incomplete_flash: store.flash().map(StoreFlash::log).filter(|log| !log.is_complete()),
         seeds: ChecksumSeeds::of(header),
         written: WrittenFile::default(),
         body: Vec::new(),
@@ -66,7 +68,7 @@ pub(super) fn write(
         writing.chunk_of(NAMESPACES, &[format!("{}\n", store.namespaces().list()).as_bytes()])?;
     }
     if let Some((seal, flash)) = flash_seal.zip(store.flash()) {
-        writing.chunk_of(FLASH, &[&seal.to_le_bytes(), &flash.log().head().to_le_bytes()])?;
+        writing.chunk_of(FLASH, &[&seal.to_le_bytes(), &flash.log().save()])?;
     }
     let mut walk = FullWalk::default();
     let mut has_more = true;
@@ -76,7 +78,6 @@ pub(super) fn write(
             let slot = store.replica().slot(hash);
             if outcome.is_ok()
                 && keeps(slot)
-                && !is_unwritten(store, found)
                 && let Some(found) = exporter.export(slot, found).whole()
             {
                 outcome = writing.record(key, found, now, by_wall);
@@ -121,15 +122,12 @@ pub(super) fn write(
     Ok(writing.written)
 }
 
-/// Whether the value of an item was on its way to a disk that has stopped taking writes.
-fn is_unwritten(store: &Store, item: &StoredItem<'_>) -> bool {
-    item.extent().zip(store.flash()).is_some_and(|(extent, flash)| flash.log().is_queued(extent))
-}
-
 /// A file that is being written.
-struct Writing<W, C> {
+struct Writing<'a, W, C> {
     to: W,
     is_cut_short: C,
+    /// The flash log, unless it is known to have the value of every stub.
+    incomplete_flash: Option<&'a Flash>,
     seeds: ChecksumSeeds,
     written: WrittenFile,
     /// The items of the next chunk, and their number.
@@ -137,7 +135,7 @@ struct Writing<W, C> {
     items: u32,
 }
 
-impl<W: Write, C: Fn() -> bool> Writing<W, C> {
+impl<W: Write, C: Fn() -> bool> Writing<'_, W, C> {
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.written.bytes += bytes.len() as u64;
         self.to.write_all(bytes)
@@ -170,7 +168,12 @@ impl<W: Write, C: Fn() -> bool> Writing<W, C> {
             return self.chunk_of(1, &[&bytes, value.as_ref()]);
         }
         if let Some(extent) = found.extent() {
-            head.append_on_flash(extent.position, &mut self.body);
+            // The item is kept even without its value, which the other owners may have.
+            let is_lost = self.incomplete_flash.is_some_and(|flash| !flash.is_on_disk(extent));
+            head.append_on_flash(
+                if is_lost { Extent::NOWHERE } else { extent.position },
+                &mut self.body,
+            );
         } else {
             head.append(&mut self.body);
             found.append_value(&mut self.body);

@@ -55,6 +55,14 @@ impl Version {
         Self(self.0 + 1)
     }
 
+    /// Whether two versions are so close that a few touches may have made one out of the other. Each that shortens an item's
+    /// life gives it the [successor](Self::successor), whereas two writes of one node are much further apart.
+    #[must_use]
+    pub fn is_touches_apart(self, other: Self) -> bool {
+        const TOUCHES_MAX: u64 = 8;
+        self.0.abs_diff(other.0) <= TOUCHES_MAX
+    }
+
     /// The millisecond of the version.
     #[must_use]
     pub fn unix_ms(self) -> u64 {

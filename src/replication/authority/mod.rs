@@ -126,6 +126,7 @@ impl Authority {
             Role::Primary if self.leases.is_in_minority() => view.roster().is_available(from),
             Role::Primary => !view.roster().is_unavailable(from),
             Role::HedgedRead | Role::ReplicaRead => self.is_up_to_date(view, now),
+            Role::ValueSource => true,
         }
     }
 

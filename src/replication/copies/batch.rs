@@ -12,7 +12,7 @@ use ringcached_recovery::ExportedItem;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::StoredItem;
 use ringcached_wire::{
-    EncodedReceipt, QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem,
+    CopyCause, EncodedReceipt, QueuedChange, REPLICATE_ITEMS_MAX, ReplicaBody, ReplicaItem,
 };
 use smallvec::SmallVec;
 
@@ -267,7 +267,8 @@ struct CopiedItem {
     value_end: usize,
     large_value: Option<Bytes>,
     meta: Meta,
-    is_tombstone: bool,
+    /// None for a tombstone.
+    cause: Option<CopyCause>,
 }
 
 impl CopyCall {
@@ -285,13 +286,20 @@ impl CopyCall {
         content: CopyContent,
     ) -> usize {
         let mut meta = item.meta();
-        // A value that has to be passed on was loaded. Otherwise it is as if the receiver had evicted it.
-        let whole =
-            item.whole().filter(|item| content == CopyContent::Whole && !item.is_on_flash());
+        // Every write but a touch has loaded the value that it has to pass on.
+        let whole = item.whole().filter(|item| {
+            content == CopyContent::Whole && (write.is_some() || !item.is_on_flash())
+        });
         if whole.is_none() {
             meta.version = meta.version.predecessor();
         }
-        let value = whole.filter(|item| !item.is_tombstone());
+        let whole = whole.filter(|item| !item.is_tombstone());
+        let value = whole.filter(|item| !item.is_on_flash());
+        let cause = whole.map(|_| match write {
+            _ if value.is_none() => CopyCause::TouchOnFlash,
+            Some(write) if write.makes_version => CopyCause::Write,
+            _ => CopyCause::Later,
+        });
         let large_value = value.and_then(StoredItem::large_value).map(Bytes::from_owner);
         let copied = if large_value.is_none() { value } else { None };
         // The store copies whole words.
@@ -303,8 +311,7 @@ impl CopyCall {
             item.append_value(&mut self.bytes);
         }
         let value_end = self.bytes.len();
-        let is_tombstone = value.is_none();
-        self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, is_tombstone });
+        self.items.push(CopiedItem { write, key_end, value_end, large_value, meta, cause });
         value.map_or(0, StoredItem::value_len)
     }
 
@@ -330,11 +337,10 @@ impl CopyCall {
             let key = &self.bytes[std::mem::replace(&mut from, item.value_end)..item.key_end];
             let small_value = &self.bytes[item.key_end..item.value_end];
             let Meta { flags, expiry, version, cas, age_ms, recache, .. } = item.meta;
-            let body = (!item.is_tombstone).then(|| {
+            let body = item.cause.map(|cause| {
                 let value = item.large_value.as_deref().unwrap_or(small_value);
-                let is_first = item.write.is_some_and(|write| write.makes_version);
                 let RecacheState { stale, won } = recache;
-                ReplicaBody { cas, age_ms, flags, stale, won, is_first, value }
+                ReplicaBody { cas, age_ms, flags, stale, won, cause, value }
             });
             let queued = item.write.and_then(|write| write.queued);
             ReplicaItem { key, version: version.0, left_s: expiry.to_left(now), body, queued }

@@ -14,8 +14,10 @@ use ringcached_protocol::item::{
 use ringcached_recovery::{KeyGaps, Trust};
 use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
-use ringcached_store::{CopySource, MergeOutcome, PREFETCH_MAX, WritePace};
-use ringcached_wire::{Ack, EncodedReceipt, Message, ReplicaItem, Replicate, SyncAnswer};
+use ringcached_store::{CopySource, DiskPriority, MergeOutcome, PREFETCH_MAX};
+use ringcached_wire::{
+    Ack, CopyCause, EncodedReceipt, Message, ReplicaItem, Replicate, SyncAnswer,
+};
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -56,7 +58,8 @@ impl CopyReceiver {
     ) {
         let (outcome, late) = self.store_all(link, message, now);
         let answer = &outcome.answer(message.call, &late);
-        let pace = if message.is_transfer { WritePace::Background } else { WritePace::Client };
+        let pace =
+            if message.is_transfer { DiskPriority::Background } else { DiskPriority::Client };
         let lengths = message.items.iter().filter_map(|item| Some(item.body?.value.len()));
         let wait = FlashWait::for_backlog(&self.worker, pace, || lengths.max().unwrap_or(0));
         if let DiskTurn::Now(_) = disk_waits.admit(&self.worker, link, answer, wait) {
@@ -159,10 +162,10 @@ impl CopyReceiver {
             let time = self.worker.store().versions().version_time(now);
             self.remotes.keep(from, key.bytes(), queued, time);
         }
-        let is_first = item.body.is_some_and(|body| body.is_first);
-        let source =
-            CopySource { has_current_expiry: source.has_current_expiry && !is_first, ..source };
-        match executor.merge(key, placed, &to_replicated_item(item, now), source) {
+        let cause = item.body.map_or(CopyCause::Later, |body| body.cause);
+        let has_current_expiry = source.has_current_expiry && cause != CopyCause::Write;
+        let source = CopySource { has_current_expiry, ..source };
+        match executor.merge(key, placed, &to_replicated_item(item, now), source, cause) {
             Some(MergeOutcome::Stored | MergeOutcome::Outdated) => CopyOutcome::Accepted,
             Some(MergeOutcome::Late) => CopyOutcome::Late,
             Some(MergeOutcome::NoRoom) => CopyOutcome::NoRoom,

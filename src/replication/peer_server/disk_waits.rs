@@ -34,7 +34,7 @@ pub(super) enum DiskTurn {
     Later,
 }
 
-/// The waiting messages of one lane. Each wait ends within two seconds.
+/// The waiting messages of one lane. Each wait ends within seconds.
 pub(super) struct DiskWaits {
     jobs: Jobs<DiskWait>,
     bytes: usize,

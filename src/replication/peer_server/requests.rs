@@ -11,7 +11,7 @@ use ringcached_links::{CALL_MS, Link, PEER_IDLE_MS};
 use ringcached_protocol::item::{HashedKey, Request, Timestamp};
 use ringcached_store::PREFETCH_MAX;
 use ringcached_telemetry::{Delays, RequestStats};
-use ringcached_wire::{Execute, ForwardedRequest, Message, Reply};
+use ringcached_wire::{Execute, ForwardedRequest, Message, Reply, Role};
 use smallvec::SmallVec;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -66,7 +66,12 @@ impl RequestServer {
                     tag.is_some_and(|tag| !tag.attempt.is_first()),
                 )
             });
-        FlashWait::begin(worker, requests, self.room_on(link).min(message.room_bytes as usize))
+        FlashWait::begin(
+            worker,
+            message.role,
+            requests,
+            self.room_on(link).min(message.room_bytes as usize),
+        )
     }
 
     fn room_on(&self, link: &Link) -> usize {
@@ -139,6 +144,7 @@ impl RequestServer {
                     None => replies.execute(&request, forwarded.tag, None),
                 };
                 match reply {
+                    _ if message.role == Role::ValueSource => {}
                     Reply::Done(response, _) | Reply::ForMirror(response, ..) => {
                         accounting.record(&request, Dialect::Classic, &response);
                     }

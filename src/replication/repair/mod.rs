@@ -15,6 +15,7 @@
 
 pub(crate) mod counters;
 mod in_flight;
+mod lost_values;
 mod pass;
 pub(crate) mod recent_reads;
 pub(crate) mod refill;

@@ -10,11 +10,12 @@ use crate::receipts::UndoableReceipts;
 use crate::repair::Repairs;
 use crate::repair::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::worker::Worker;
+use crate::worker::value_load::{LoadFailure, ValueLoad};
 use ringcached_calls::{CallOutcome, Completion};
-use ringcached_protocol::item::{HashedKey, Timestamp, Version};
+use ringcached_protocol::item::{Timestamp, Version};
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{
-    FlashLoad, FlashReadError, FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem, WorkerStore,
+    DiskPriority, FullWalk, IN_FLIGHT_MS, PREFETCH_MAX, StoredItem, WorkerStore,
 };
 use ringcached_wire::{CompareItems, ListedItem, Message, REPLICATE_ITEMS_MAX, SYNC_ENTRIES_MAX};
 use std::cell::LazyCell;
@@ -36,9 +37,13 @@ const LISTS_MAX: usize = 64;
 /// ten gigabits busy over 5 ms, and a verdict from getting old.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 
-/// The most values that a pass loads from flash at a time, and their bytes. Clients' reads queue behind them.
-const LOADS_MAX: usize = 32;
-const LOAD_BYTES_MAX: usize = 512 << 10;
+/// The most values that a pass loads from flash at a time, and their bytes. That is enough for several large reads, into
+/// which those of neighbouring values are merged.
+const LOADS_MAX: usize = 1024;
+const LOAD_BYTES_MAX: usize = 2 << 20;
+
+/// How long a pass keeps trying to load one value. An owner that never answers must not hold up the syncs with the others.
+const DEFERRAL_MAX: Duration = Duration::from_secs(10);
 
 /// How often a pass waits to send postponed items again.
 const POSTPONEMENTS_MAX: u8 = 2;
@@ -82,8 +87,9 @@ pub(super) struct Pass {
     lists: VecDeque<SentList>,
     wanted: VecDeque<WantedItem>,
     /// The wanted items whose values are being loaded from flash, and how many at the front have them.
-    loading: VecDeque<(WantedItem, FlashLoad)>,
+    loading: VecDeque<(WantedItem, ValueLoad)>,
     loaded: usize,
+    loading_bytes: usize,
     /// The disk has too many reads to take another one until then.
     disk_busy_until: Option<Timestamp>,
     sent: InFlight,
@@ -119,18 +125,20 @@ struct WantedItem {
     by: NodeId,
     entry: Entry,
     listed_at: Timestamp,
+    /// When its value first had to wait for a disk or a link.
+    deferred_at: Option<Timestamp>,
 }
 
 /// Why a wanted item is not in a batch.
 enum Unsent {
-    /// With its load, unless the disk is too busy for one.
-    OnFlash(Option<FlashLoad>),
-    Unreadable(FlashReadError),
+    Loading(Box<ValueLoad>),
+    /// A disk or a link has no time for its value at the moment.
+    Deferred,
 }
 
 impl WantedItem {
     fn again(by: NodeId, hash: KeyHash, now: Timestamp) -> Self {
-        Self { by, entry: Entry { hash, bytes: 0 }, listed_at: now }
+        Self { by, entry: Entry { hash, bytes: 0 }, listed_at: now, deferred_at: None }
     }
 }
 
@@ -142,15 +150,21 @@ impl Pass {
     ) -> Self {
         let part = |(node, scope)| (node, Part::new(node, scope, Vec::new()));
         let parts: BTreeMap<NodeId, Part> = scopes.into_iter().map(part).collect();
+        let sends_most = |part: &Part| !part.is_periodic() && !part.fills_gaps();
         Self {
+            walk: if parts.values().any(sends_most) {
+                FullWalk::in_file_order()
+            } else {
+                FullWalk::default()
+            },
             repairs: Arc::clone(repairs),
             is_scanned: parts.values().all(|part| part.scope.is_empty()),
             parts,
-            walk: FullWalk::default(),
             lists: VecDeque::new(),
             wanted: VecDeque::new(),
             loading: VecDeque::new(),
             loaded: 0,
+            loading_bytes: 0,
             disk_busy_until: None,
             sent: InFlight::default(),
             receipts: None,
@@ -213,7 +227,8 @@ impl Pass {
                 _ => self.worsen_outcome(node, TransferOutcome::Lost),
             }
         }
-        self.loaded = self.loading.iter().take_while(|(_, load)| load.is_over(waker)).count();
+        let pending = self.loading.range(self.loaded..).map(|(_, load)| load);
+        self.loaded += ValueLoad::count_over(pending, worker, waker);
         self.disk_busy_until.take_if(|until| worker.clock().now() > *until);
         let is_complete = self.is_scanned
             && self.loading.is_empty()
@@ -288,7 +303,12 @@ impl Pass {
         {
             self.ahead_bytes += entry.bytes;
             self.resends_left += 1;
-            self.wanted.push_back(WantedItem { by: list.to, entry, listed_at: list.listed_at });
+            self.wanted.push_back(WantedItem {
+                by: list.to,
+                entry,
+                listed_at: list.listed_at,
+                deferred_at: None,
+            });
         }
     }
 
@@ -300,8 +320,9 @@ impl Pass {
     }
 
     fn can_load(&self) -> bool {
-        let bytes: usize = self.loading.iter().map(|(_, load)| load.extent().len).sum();
-        self.loading.len() < LOADS_MAX && bytes < LOAD_BYTES_MAX && self.disk_busy_until.is_none()
+        self.loading.len() < LOADS_MAX
+            && self.loading_bytes < LOAD_BYTES_MAX
+            && self.disk_busy_until.is_none()
     }
 
     /// The next item to send, with its load if it has had to wait for one.
@@ -309,10 +330,12 @@ impl Pass {
         &mut self,
         store: &WorkerStore,
         taken: usize,
-    ) -> Option<(WantedItem, Option<FlashLoad>)> {
+    ) -> Option<(WantedItem, Option<ValueLoad>)> {
         if self.loaded > 0 {
             self.loaded -= 1;
-            return self.loading.pop_front().map(|(wanted, load)| (wanted, Some(load)));
+            let (wanted, load) = self.loading.pop_front()?;
+            self.loading_bytes -= load.loaded().extent().len;
+            return Some((wanted, Some(load)));
         }
         if taken.is_multiple_of(PREFETCH_MAX) {
             let next = self.wanted.iter().take(PREFETCH_MAX);
@@ -431,8 +454,14 @@ impl Pass {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
                 let item = &mut item.clone();
-                if item.is_on_flash() && content == CopyContent::Whole {
-                    fill(worker, HashedKey { key, hash: entry.hash }, item, load.as_ref())?;
+                let may_defer = wanted.deferred_at.is_none_or(|at| now.since(at) < DEFERRAL_MAX);
+                if item.is_on_flash()
+                    && content == CopyContent::Whole
+                    && !fill(worker, entry.hash, item, load.as_ref(), may_defer)?
+                {
+                    // The receiver must not keep an older value. The disks may do better when the sync is repeated.
+                    content = CopyContent::Withheld;
+                    part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }
                 let slot = store.replica().slot(entry.hash);
                 let item = exporter.export(slot, item);
@@ -454,7 +483,7 @@ impl Pass {
                     }
                 }
                 Some(Ok((CopyContent::Withheld, _))) | None => {}
-                Some(Err(unsent)) => self.handle_unsent(wanted, unsent, load, store, now),
+                Some(Err(unsent)) => self.handle_unsent(wanted, unsent, now),
             }
             if batch.is_full() {
                 break;
@@ -464,48 +493,38 @@ impl Pass {
         batches
     }
 
-    /// `load` is the one that the item has already waited for.
-    fn handle_unsent(
-        &mut self,
-        wanted: WantedItem,
-        unsent: Unsent,
-        load: Option<FlashLoad>,
-        store: &WorkerStore,
-        now: Timestamp,
-    ) {
+    fn handle_unsent(&mut self, wanted: WantedItem, unsent: Unsent, now: Timestamp) {
         match unsent {
-            Unsent::OnFlash(Some(load)) => self.loading.push_back((wanted, load)),
-            Unsent::OnFlash(None) => {
+            Unsent::Loading(load) => {
+                self.loading_bytes += load.loaded().extent().len;
+                self.loading.push_back((wanted, *load));
+            }
+            Unsent::Deferred => {
                 let entry = Entry { bytes: 0, ..wanted.entry };
-                self.wanted.push_front(WantedItem { entry, ..wanted });
+                let deferred_at = wanted.deferred_at.or(Some(now));
+                self.wanted.push_front(WantedItem { entry, deferred_at, ..wanted });
                 self.disk_busy_until = Some(now);
-            }
-            // The disk may do better at the next attempt.
-            Unsent::Unreadable(FlashReadError::Failed) => {
-                self.worsen_outcome(wanted.by, TransferOutcome::Refused);
-            }
-            Unsent::Unreadable(_) => {
-                if let Some((flash, load)) = store.flash().zip(load) {
-                    flash.evict(&load);
-                }
             }
         }
     }
 }
 
-/// Gives an item the value that was loaded for it, or begins to load that.
+/// Gives an item the value that was loaded for it, or begins to load that. Returns false if no owner can return it.
 fn fill(
     worker: &Worker,
-    key: HashedKey<'_>,
+    hash: KeyHash,
     item: &mut StoredItem<'_>,
-    load: Option<&FlashLoad>,
-) -> Result<(), Unsent> {
-    match load.and_then(|load| load.fill(item)) {
-        Some(filled) => filled.map_err(Unsent::Unreadable),
-        None => Err(Unsent::OnFlash(
-            worker.store().flash().and_then(|flash| flash.load(key, item, worker.number())),
-        )),
+    load: Option<&ValueLoad>,
+    may_defer: bool,
+) -> Result<bool, Unsent> {
+    if load.is_some_and(|load| load.failure() == Some(LoadFailure::Inconclusive)) {
+        return if may_defer { Err(Unsent::Deferred) } else { Ok(false) };
     }
+    if let Some(filled) = load.and_then(|load| load.loaded().fill(item)) {
+        return Ok(filled.is_ok());
+    }
+    let load = ValueLoad::begin(worker, hash, item, DiskPriority::Background);
+    Err(load.map_or(Unsent::Deferred, |load| Unsent::Loading(Box::new(load))))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! Bulk data would delay the requests on a shared link. So syncs use a link of their own if the
 //! other node has an address for it.
 
+use super::lost_values::LostValues;
 use super::pass::{Part, Pass};
 use super::transfer_rate::TransferRate;
 use crate::authority::Authority;
@@ -70,6 +71,7 @@ pub struct SlotTransfer {
     /// Passes that send the late items of syncs that have ended. Each lasts some seconds.
     follow_ups: Vec<Pass>,
     purge: PurgeWalk,
+    lost_values: LostValues,
     /// Nodes with an open link, and the time of its last use.
     open_links: BTreeMap<NodeId, Timestamp>,
 }
@@ -96,11 +98,12 @@ impl SlotTransfer {
             check: None,
             follow_ups: Vec::new(),
             purge: PurgeWalk::default(),
+            lost_values: LostValues::default(),
             open_links: BTreeMap::new(),
         }
     }
 
-    /// Continues all syncs, and the purge. Returns when to call it again.
+    /// Continues all syncs, the purge and the refill of lost values. Returns when to call it again.
     pub fn step(&mut self, now: Timestamp, waker: &Waker) -> NextStep {
         // After a stall, the control thread first has to find out whether this node was away.
         if !self.authority.has_ticked_lately(now) {
@@ -111,6 +114,9 @@ impl SlotTransfer {
         let mut next_step = self.step_passes(now, waker);
         if self.purge.step(&self.repairs.purges, self.worker.store()) {
             next_step = NextStep::AtOnce;
+        }
+        if !self.repairs.transfers.is_paused() {
+            next_step = next_step.min(self.lost_values.step(&self.worker, now, waker));
         }
         if !self.waiting.is_empty() || !self.open_links.is_empty() {
             next_step = next_step.min(NextStep::After(LINK_CHECK));

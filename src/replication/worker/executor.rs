@@ -18,11 +18,11 @@ use ringcached_protocol::item::{
 use ringcached_recovery::Exporter;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{
-    CopySource, FlashLoad, FlashReadError, MergeOutcome, OnFlash, PinnedValue, Precedent, ReadMode,
-    SharedValue, StoreFlash, StoredItem, WorkerStore, WritePace,
+    CopySource, DiskPriority, FlashLoad, FlashReadError, MergeOutcome, OnFlash, PinnedValue,
+    Precedent, ReadMode, SharedValue, StoreFlash, StoredItem, WorkerStore,
 };
 use ringcached_telemetry::SampledOp;
-use ringcached_wire::{QueuedChange, Role, WriteAttempt, WriteTag};
+use ringcached_wire::{CopyCause, QueuedChange, Role, WriteAttempt, WriteTag};
 use std::cell::Cell;
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
@@ -217,7 +217,7 @@ impl<'a> Executor<'a> {
                     let meta = item.meta();
                     check_room(request, item, &meta)?;
                     // An owner that answers in place of the primary grants no right to recache.
-                    if role != Role::HedgedRead && !reads_only(get, Some(&meta), self.now()) {
+                    if role == Role::Primary && !reads_only(get, Some(&meta), self.now()) {
                         before = Some(meta);
                         return Ok(());
                     }
@@ -285,11 +285,11 @@ impl<'a> Executor<'a> {
         request: &Request<'_>,
     ) -> Result<Option<PinnedValue<'a>>, NotExecuted> {
         if self.loaded.is_none()
-            && flash.backlog(WritePace::Client, || request.op.value().len()).is_some()
+            && flash.backlog(DiskPriority::Client, || request.op.value().len()).is_some()
         {
             return Err(NotExecuted::NeedsFlashWait);
         }
-        let is_needed = needs_old_value(&request.op, self.is_repeated());
+        let is_needed = needs_old_value(self.worker, flash, request, self.is_repeated());
         let pinned =
             is_needed.then(|| flash.pin(request.key, self.now(), self.load_of(request.key)));
         pinned.transpose().map_err(|OnFlash| NotExecuted::NeedsFlashWait)
@@ -310,7 +310,7 @@ impl<'a> Executor<'a> {
         match self.load_of(request.key).and_then(|load| load.fill(item)) {
             // The write deals with a value that is lost.
             Some(_) if will_write => Ok(()),
-            _ if !will_write && !request.wanted.value.of(meta.cas) => Ok(()),
+            _ if !request.wanted.value.of(meta.cas) => Ok(()),
             Some(filled) => filled.map_err(NotExecuted::Unreadable),
             None => Err(NotExecuted::NeedsFlashWait),
         }
@@ -342,12 +342,17 @@ impl<'a> Executor<'a> {
         placed: &PlacedKey,
         copied: &ReplicatedItem<'_>,
         source: CopySource,
+        cause: CopyCause,
     ) -> Option<MergeOutcome> {
         let Worker { router, store, .. } = self.worker;
         if !router.receives_writes(placed, router.me()) && router.is_up_to_date(self.now()) {
             return None;
         }
-        let outcome = store.replica().merge_from(key, self.now(), copied, source);
+        let outcome = if cause == CopyCause::TouchOnFlash {
+            store.replica().merge_touch(key, self.now(), copied, source)
+        } else {
+            store.replica().merge_from(key, self.now(), copied, source)
+        };
         // A primary gets newer copies from the other side of a partition, or from a failed primary.
         if router.view(|view| view.primary(placed)) == Some(router.me()) {
             self.invalidate_mirrors(key.hash);

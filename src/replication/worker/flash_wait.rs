@@ -4,9 +4,11 @@
 //! use, and the request is postponed.
 
 use crate::worker::Worker;
-use ringcached_protocol::item::{Meta, Op, Request, Timestamp, reads_only};
+use crate::worker::value_load::{LoadFailure, ValueLoad};
+use ringcached_protocol::item::{Meta, Op, Request, StoreMode, Timestamp, WantedValue, reads_only};
 use ringcached_ring::KeyHash;
-use ringcached_store::{DiskBacklog, FlashLoad, StoredItem, WritePace};
+use ringcached_store::{DiskBacklog, DiskPriority, FlashLoad, StoreFlash, StoredItem};
+use ringcached_wire::Role;
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::task::Waker;
@@ -14,7 +16,7 @@ use std::task::Waker;
 /// The values that a call needs from flash, and the disk's backlog if the call would add to it.
 #[derive(Debug, Default)]
 pub struct FlashWait {
-    loads: SmallVec<FlashLoad, 1>,
+    loads: SmallVec<ValueLoad, 1>,
     /// The number of those at the front that are over.
     ended: Cell<usize>,
     backlog: Option<DiskBacklog>,
@@ -26,6 +28,7 @@ impl FlashWait {
     #[inline]
     pub fn begin<'a>(
         worker: &Worker,
+        role: Role,
         requests: impl Iterator<Item = (Request<'a>, bool)>,
         room_bytes: usize,
     ) -> Option<Box<Self>> {
@@ -33,10 +36,10 @@ impl FlashWait {
         let mut wait = Self::default();
         let mut room_bytes = room_bytes;
         for (request, is_repeated) in requests {
-            wait.add(worker, &request, is_repeated, &mut room_bytes);
+            wait.add(worker, role, &request, is_repeated, &mut room_bytes);
         }
         (!wait.loads.is_empty() || wait.backlog.is_some()).then(|| {
-            wait.loads.sort_unstable_by_key(FlashLoad::hash);
+            wait.loads.sort_unstable_by_key(|load| load.loaded().hash());
             Box::new(wait)
         })
     }
@@ -45,7 +48,7 @@ impl FlashWait {
     #[inline]
     pub(crate) fn for_backlog(
         worker: &Worker,
-        pace: WritePace,
+        pace: DiskPriority,
         value_len: impl FnOnce() -> usize,
     ) -> Option<Box<Self>> {
         let backlog = worker.store().flash()?.backlog(pace, value_len)?;
@@ -56,20 +59,22 @@ impl FlashWait {
     fn add(
         &mut self,
         worker: &Worker,
+        role: Role,
         request: &Request<'_>,
         is_repeated: bool,
         room_bytes: &mut usize,
     ) {
         let Some(flash) = worker.store().flash() else { return };
         if !request.reads() && self.backlog.is_none() {
-            self.backlog = flash.backlog(WritePace::Client, || request.op.value().len());
+            self.backlog = flash.backlog(DiskPriority::Client, || request.op.value().len());
         }
-        if !needs_old_value(&request.op, is_repeated) {
+        if !needs_old_value(worker, flash, request, is_repeated) {
             return;
         }
         let now = worker.now();
         // A key may be read twice in a row.
-        let is_loading = self.loads.last().is_some_and(|load| load.hash() == request.key.hash);
+        let is_loading =
+            self.loads.last().is_some_and(|load| load.loaded().hash() == request.key.hash);
         let load = |item: &StoredItem<'_>| {
             let meta = item.meta();
             if request.wanted.lacks_room_for(meta.cas, item.value_len()) {
@@ -80,7 +85,10 @@ impl FlashWait {
                 *room_bytes = room_bytes.checked_sub(item.value_len())?;
             }
             let is_needed = is_returned || rewrites(&request.op, is_repeated, &meta, now);
-            (is_needed && !is_loading).then(|| flash.load(request.key, item, worker.number()))?
+            let load = (is_needed && !is_loading).then(|| {
+                ValueLoad::begin(worker, request.key.hash, item, DiskPriority::Client)
+            })??;
+            Some(if role == Role::ValueSource { load.only_from_disk() } else { load })
         };
         self.loads.extend(worker.store().peek(request.key, now, load).flatten());
     }
@@ -88,24 +96,45 @@ impl FlashWait {
     /// Whether the call can be executed. If not, `waker` is woken when that may have changed.
     pub fn is_over(&self, worker: &Worker, waker: &Waker) -> bool {
         let pending = &self.loads[self.ended.get()..];
-        self.ended
-            .set(self.ended.get() + pending.iter().take_while(|load| load.is_over(waker)).count());
+        self.ended.set(self.ended.get() + ValueLoad::count_over(pending.iter(), worker, waker));
         let has_room = |backlog| {
             worker.store().flash().is_none_or(|flash| flash.log().is_over(backlog, waker))
         };
         self.ended.get() == self.loads.len() && self.backlog.is_none_or(has_room)
     }
 
+    /// The load for a key, unless it has to be tried again.
     pub(super) fn load_of(&self, hash: KeyHash) -> Option<&FlashLoad> {
-        Some(&self.loads[self.loads.binary_search_by_key(&hash, FlashLoad::hash).ok()?])
+        let at = self.loads.binary_search_by_key(&hash, |load| load.loaded().hash()).ok()?;
+        let load = &self.loads[at];
+        (load.failure() != Some(LoadFailure::Inconclusive)).then(|| load.loaded())
     }
 }
 
-/// Whether a request may return or keep the value that it finds. A repeated write may have to send the other
-/// owners the item that its first attempt has left.
+/// Whether a request depends on the value that it finds.
 #[inline]
-pub(super) fn needs_old_value(op: &Op<'_>, is_repeated: bool) -> bool {
-    op.builds_on_old_value() || is_repeated
+pub(super) fn needs_old_value(
+    worker: &Worker,
+    flash: StoreFlash<'_>,
+    request: &Request<'_>,
+    is_repeated: bool,
+) -> bool {
+    match request.op {
+        // It may have to send the other owners the item that its first attempt has left.
+        _ if is_repeated => true,
+        // The other owners only need the new expiry, unless one of them has yet to get the item.
+        Op::Touch(_) | Op::Get(_) if request.wanted.value == WantedValue::No => {
+            worker.router().view(|view| view.is_changing() || !view.returning().is_empty())
+                || worker.router().has_syncing_owner(request.key.hash)
+        }
+        // A client whose read has missed must be able to add the key.
+        Op::Store(write) if write.mode == StoreMode::Add => {
+            flash.log().trouble().is_some()
+                || worker.store().peek(request.key, worker.now(), |item| flash.has_lost(item))
+                    == Some(true)
+        }
+        op => op.builds_on_old_value(),
+    }
 }
 
 /// Whether a request that [needs the old value](needs_old_value) does more than read this item.

@@ -7,6 +7,7 @@ pub(crate) mod executor;
 pub(crate) mod flash_wait;
 pub(crate) mod replies;
 mod sampling;
+pub(crate) mod value_load;
 
 use crate::authority::{Authority, RequestAge};
 use crate::copies::Replicator;

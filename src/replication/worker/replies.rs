@@ -130,26 +130,19 @@ impl<'a> ReplyBuilder<'a> {
         reply
     }
 
-    /// Tells the store what has come of a load.
-    ///
-    /// While the disk merely fails, the item stays for as long as another owner can answer in its place.
-    /// Otherwise the client is told of a miss, and an `add` must not find the item either.
+    /// Tells the store that a load has served a read.
     #[inline(never)]
     fn settle_load(&self, request: &Request<'_>, reply: Reply<()>, load: &FlashLoad) {
         let Some(flash) = self.worker.store().flash() else { return };
-        let has_other_owner = || {
-            self.worker.router.view(|view| view.read_owners(request.key.hash).iter().count() > 1)
-                && self.copies_of_key(request) == Copies::All
-        };
-        match (reply, load.error()) {
-            (Reply::Unreadable, Some(FlashReadError::Failed)) if has_other_owner() => {}
-            (Reply::Unreadable, _) => flash.evict(load),
-            (Reply::Done(_, Some(())) | Reply::ForMirror(..), _)
-                if request.reads() && request.op.is_read() =>
-            {
-                flash.count_read(load, self.worker.now());
-            }
-            _ => {}
+        let has_value = matches!(reply, Reply::Done(_, Some(())) | Reply::ForMirror(..));
+        if load.has_made_up_for_disk() {
+            flash.promote(load, self.worker.now());
+        } else if has_value
+            && request.reads()
+            && request.op.is_read()
+            && self.role != Role::ValueSource
+        {
+            flash.count_read(load, self.worker.now());
         }
     }
 
@@ -162,7 +155,12 @@ impl<'a> ReplyBuilder<'a> {
                 Reply::Postponed { value_len: self.value_len(request, Version::ZERO) }
             }
             NotExecuted::TooLong(value_len) => Reply::Postponed { value_len },
-            NotExecuted::Unreadable(_) => Reply::Unreadable,
+            NotExecuted::Unreadable(error) => match self.role {
+                Role::ValueSource if error == FlashReadError::Failed => Reply::Unreadable,
+                Role::ReplicaRead => Reply::Refused,
+                // The other owners have been asked too.
+                _ => Reply::Done(Response::NOT_FOUND, None),
+            },
         }
     }
 
@@ -244,6 +242,7 @@ impl<'a> ReplyBuilder<'a> {
             Role::HedgedRead => {
                 request.reads() && router.may_read_copy(placed) && !self.is_unreliable_miss(request)
             }
+            Role::ValueSource => request.reads(),
         }
     }
 

@@ -4,11 +4,13 @@
 //! of them are next. So memory goes where it earns hits, as it does without namespaces. There are two
 //! exceptions: protected groups are skipped, and spare replicas beyond their share go first.
 //!
-//! A stub keeps a whole value for a few bytes, so stubs only go when they crowd out everything else.
+//! With flash, a value that can move there costs no hit by leaving the memory, so those go first, down to a small part
+//! that the hottest of them share. The stub that stays behind is a small item like any other: it competes with the values
+//! that are too small to move, by whether it is read. If stubs had a claim of their own, a stream of values that nobody
+//! reads would push out every small item, however hot.
 
-use crate::index::ENTRY_BYTES;
 use crate::log::group::{Groups, ItemGroup, NamespaceUsage};
-use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::queue_id::{GroupId, QueueContent, QueueId, QueueKind, QueueStage};
 use crate::namespaces::retention::Retention;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -22,8 +24,9 @@ const SMALL_PART: usize = 20;
 /// take, and a new item has to stay until its first read is reported.
 const SPARE_SMALL_PART: usize = 4;
 
-/// The part of the memory that stubs leave to items with values (1 / 4).
-const BESIDE_STUBS_PART: usize = 4;
+/// Below this part of the memory (1 / 16), values that could move to flash are treated like all others. Otherwise even the
+/// hottest would be read from the disk.
+const MOVABLE_PART: usize = 16;
 
 /// The longest run. Shorter ones end with their segment, because only a whole segment frees memory.
 const RUN_WORDS_MAX: usize = 1 << 13;
@@ -38,6 +41,9 @@ pub(crate) struct EvictionOrder<'a> {
     pub(crate) groups: &'a Groups,
     pub(crate) retention: &'a Retention,
     pub(crate) usage: &'a NamespaceUsage,
+    /// Whether a large value can leave the memory without costing a hit. It can if the flash takes writes, and also if
+    /// another owner has it, because its stub then stays without a value.
+    pub(crate) can_move_values: bool,
     /// The search for room has kept so many records that a small queue has to give way.
     pub(crate) is_overdue: bool,
 }
@@ -60,8 +66,7 @@ impl EvictionRun {
 #[derive(Debug, Default)]
 pub(crate) struct EvictionPlan {
     /// The one on top has the current run, so its age may be out of date.
-    queues: BinaryHeap<Reverse<(u64, GroupId)>>,
-    kind: QueueKind,
+    queues: BinaryHeap<Reverse<(u64, QueueId)>>,
     tier: EvictionTier,
     is_overdue: bool,
     /// The words of segments that may still be scanned by this plan.
@@ -83,11 +88,36 @@ enum EvictionTier {
 pub(crate) struct EvictionSurvey {
     /// The words of each tier's queues of items. A queue that has a segment counts as at least one.
     words: [[usize; QueueKind::OF_ITEMS.len()]; 3],
-    /// The part of the evictable bytes that stubs take.
-    stub_bytes: usize,
+    /// The part of the evictable bytes that could move to flash.
+    movable_bytes: usize,
     groups: usize,
     pub(crate) evictable_bytes: usize,
     pub(crate) protected_bytes: usize,
+}
+
+/// The queues whose turn it is: those of one tier and one stage.
+#[derive(Clone, Copy)]
+struct EvictionChoice {
+    tier: EvictionTier,
+    stage: QueueStage,
+    contents: &'static [QueueContent],
+}
+
+impl EvictionChoice {
+    fn kinds(self) -> impl Iterator<Item = QueueKind> {
+        self.contents.iter().map(move |&content| QueueKind::of(self.stage, content))
+    }
+
+    fn words(self, survey: &EvictionSurvey) -> usize {
+        self.kinds().map(|kind| survey.words[self.tier as usize][kind as usize]).sum()
+    }
+
+    fn words_of_both_stages(self, survey: &EvictionSurvey) -> usize {
+        [QueueStage::Small, QueueStage::Main]
+            .map(|stage| Self { stage, ..self }.words(survey))
+            .iter()
+            .sum()
+    }
 }
 
 impl EvictionOrder<'_> {
@@ -107,18 +137,23 @@ impl EvictionOrder<'_> {
 
     /// Plans the next evictions of a full store. The plan is empty if nothing may be evicted.
     pub(crate) fn plan(self, survey: &EvictionSurvey) -> EvictionPlan {
-        let Some((tier, kind)) = self.first_to_go(survey) else { return EvictionPlan::default() };
+        let Some(choice) = self.first_to_go(survey) else { return EvictionPlan::default() };
         let mut queues = Vec::with_capacity(survey.groups);
         for (id, group) in self.groups.iter() {
-            if group.queue(kind).len() > 0 && self.is_evictable_in(tier, id) {
-                queues.extend(run_appended_at(group, kind).map(|at| Reverse((at, id))));
+            for kind in choice.kinds() {
+                if group.queue(kind).len() > 0 && self.is_evictable_in(choice.tier, id) {
+                    queues.extend(
+                        run_appended_at(group, kind).map(|at| Reverse((at, id.queue(kind)))),
+                    );
+                }
             }
         }
         // The queues must not shrink so far that the choice between small and main becomes wrong.
-        let words = survey.words[tier as usize];
-        let words_max = (words[kind as usize] / 4).min(words.iter().sum::<usize>() / 32).max(1);
+        let words_max =
+            (choice.words(survey) / 4).min(choice.words_of_both_stages(survey) / 32).max(1);
         let words_left = words_max.min(survey.groups * PLANNED_WORDS_PER_GROUP);
-        EvictionPlan { queues: queues.into(), kind, tier, is_overdue: self.is_overdue, words_left }
+        let tier = choice.tier;
+        EvictionPlan { queues: queues.into(), tier, is_overdue: self.is_overdue, words_left }
     }
 
     /// The next queue when a namespace is at its maximum.
@@ -135,27 +170,32 @@ impl EvictionOrder<'_> {
         {
             survey.add(EvictionTier::Own, own);
         }
-        let (tier, kind) = self.first_to_go(&survey)?;
-        Some(if tier == EvictionTier::Own { group.own() } else { group.spare() }.queue(kind))
+        let choice = self.first_to_go(&survey)?;
+        let id = if choice.tier == EvictionTier::Own { group.own() } else { group.spare() };
+        let group = self.groups.get(id)?;
+        let kinds = choice.kinds().filter(|&kind| group.queue(kind).len() > 0);
+        Some(id.queue(kinds.min_by_key(|&kind| group.queue(kind).appended_at(0))?))
     }
 
-    fn first_to_go(self, survey: &EvictionSurvey) -> Option<(EvictionTier, QueueKind)> {
-        let tiers = [EvictionTier::ExcessSpares, EvictionTier::Own, EvictionTier::Spares];
-        let has_many_stubs =
-            survey.stub_bytes > survey.evictable_bytes - survey.evictable_bytes / BESIDE_STUBS_PART;
-        let has =
-            |tier: EvictionTier, kind: QueueKind| survey.words[tier as usize][kind as usize] > 0;
-        let with_stubs = tiers.into_iter().find(|&tier| has(tier, QueueKind::Stubs));
-        let with_values = tiers
-            .into_iter()
-            .find(|&tier| has(tier, QueueKind::Small) || has(tier, QueueKind::Main));
-        let (Some(tier), false) = (with_values, has_many_stubs) else {
-            return Some((with_stubs?, QueueKind::Stubs));
+    fn first_to_go(self, survey: &EvictionSurvey) -> Option<EvictionChoice> {
+        use QueueContent::{Movable, Resident, Stubs};
+        let moves_first =
+            self.can_move_values && survey.movable_bytes > survey.evictable_bytes / MOVABLE_PART;
+        let small_of = |tier| {
+            // No namespace asks for the excess spares, whatever their size.
+            let only_moves = moves_first && tier != EvictionTier::ExcessSpares;
+            let contents: &[_] = if only_moves { &[Movable] } else { &[Resident, Movable, Stubs] };
+            let small = EvictionChoice { tier, stage: QueueStage::Small, contents };
+            (small, small.words_of_both_stages(survey))
         };
-        let [small, main, _] = survey.words[tier as usize];
-        let small_part = if tier == EvictionTier::Own { SMALL_PART } else { SPARE_SMALL_PART };
-        let small_kept = if self.is_overdue { 0 } else { (small + main) / small_part };
-        Some((tier, if small > small_kept { QueueKind::Small } else { QueueKind::Main }))
+        let tiers = [EvictionTier::ExcessSpares, EvictionTier::Own, EvictionTier::Spares];
+        let (small, words) = tiers.into_iter().map(small_of).find(|&(_, words)| words > 0)?;
+        let small_part =
+            if small.tier == EvictionTier::Own { SMALL_PART } else { SPARE_SMALL_PART };
+        let small_kept = if self.is_overdue { 0 } else { words / small_part };
+        let stage =
+            if small.words(survey) > small_kept { QueueStage::Small } else { QueueStage::Main };
+        Some(EvictionChoice { stage, ..small })
     }
 
     #[inline]
@@ -185,18 +225,18 @@ impl EvictionPlan {
         }
         loop {
             let mut oldest = self.queues.peek_mut()?;
-            let Reverse((planned_at, id)) = *oldest;
-            let group = order.groups.get(id)?;
-            if !order.is_evictable_in(self.tier, id) {
+            let Reverse((planned_at, queue)) = *oldest;
+            let group = order.groups.get(queue.group)?;
+            if !order.is_evictable_in(self.tier, queue.group) {
                 PeekMut::pop(oldest);
                 continue;
             }
-            match run_appended_at(group, self.kind) {
+            match run_appended_at(group, queue.kind) {
                 None => _ = PeekMut::pop(oldest),
-                Some(at) if at > planned_at => *oldest = Reverse((at, id)),
+                Some(at) if at > planned_at => *oldest = Reverse((at, queue)),
                 Some(_) => {
-                    let words = run_words(group, self.kind).min(self.words_left);
-                    return Some(EvictionRun { queue: id.queue(self.kind), words });
+                    let words = run_words(group, queue.kind).min(self.words_left);
+                    return Some(EvictionRun { queue, words });
                 }
             }
         }
@@ -211,9 +251,7 @@ impl EvictionSurvey {
     #[inline]
     fn add(&mut self, tier: EvictionTier, group: &ItemGroup) {
         self.evictable_bytes += group.bytes();
-        let stubs = group.stats().flash_items as usize;
-        self.stub_bytes +=
-            stubs * ENTRY_BYTES + stubs.min(1) * 4 * group.queue(QueueKind::Stubs).words();
+        self.movable_bytes += group.movable_bytes();
         for kind in QueueKind::OF_ITEMS {
             let queue = group.queue(kind);
             self.words[tier as usize][kind as usize] += queue.words().max(queue.len());

@@ -10,7 +10,7 @@
 //! - A key that returns soon after its eviction goes directly to the main queue.
 //! - Tombstones have a queue of their own. It makes room first, down to a twentieth of the memory.
 //!
-//! Each namespace has its own queues, and [`crate::eviction::order`] chooses among them.
+//! Each namespace has its own queues, with flash three pairs of them, and [`crate::eviction::order`] chooses among them.
 //!
 //! Each write pays for a part of this work, so no write waits for the scan of a whole segment.
 //!

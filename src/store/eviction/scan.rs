@@ -2,7 +2,7 @@
 
 use crate::eviction::order::{EvictionOrder, EvictionRun};
 use crate::log::arena::{Place, SEGMENT_WORDS};
-use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::queue_id::{GroupId, QueueId, QueueKind, QueueStage};
 use crate::log::record::Record;
 use crate::log::{LiveRecord, RecordLog};
 use crate::shared::StoreShared;
@@ -56,6 +56,9 @@ impl EvictionScan {
             groups: log.groups(),
             retention: log.retention(),
             usage: &shared.usage,
+            can_move_values: shared.flash.as_ref().is_some_and(|flash| {
+                !flash.is_stuck() || log.retention().is_replicated(GroupId::DEFAULT)
+            }),
             is_overdue: self.kept_words >= KEPT_WORDS_MAX,
         }
     }
@@ -112,25 +115,30 @@ impl EvictionScan {
         let may_keep = self.kept_words < KEPT_WORDS_MAX;
         let home = log.home_of(shared, live);
         let is_rescue = home != queue.group && log.retention().protects(home, &shared.usage);
+        let stage = queue.kind.stage();
         let next = if home != queue.group {
-            (may_keep || is_rescue).then_some((queue.kind, uses))
-        } else if queue.kind == QueueKind::Main {
-            (may_keep && uses > 0).then(|| (QueueKind::Main, uses - 1))
+            (may_keep || is_rescue).then_some((stage, uses))
+        } else if stage == QueueStage::Main {
+            (may_keep && uses > 0).then(|| (QueueStage::Main, uses - 1))
         } else {
-            (may_keep && uses >= USES_WANTED && queue.kind == QueueKind::Small)
-                .then_some((QueueKind::Main, 0))
+            (may_keep && uses >= USES_WANTED).then_some((QueueStage::Main, 0))
         };
-        if let Some((kind, uses)) = next {
+        if let Some((stage, uses)) = next {
             if is_rescue {
                 self.rescued_bytes += record.charge();
             } else {
                 self.kept_words += record.words();
             }
-            if log.relocate(shared, live, home.queue(kind), uses) {
+            if log.relocate(
+                shared,
+                live,
+                home.queue(QueueKind::of(stage, log.content_of(record))),
+                uses,
+            ) {
                 return;
             }
         }
-        if shared.flash.is_none() || !self.keep_with_flash(log, shared, place, home) {
+        if shared.flash.is_none() || !self.keep_with_flash(log, shared, place, home, now) {
             log.evict(shared, live, queue);
         }
     }
@@ -144,6 +152,7 @@ impl EvictionScan {
         shared: &StoreShared,
         place: Place,
         home: GroupId,
+        now: Timestamp,
     ) -> bool {
         let Some(segment) = shared.arena.segment(place.segment).map(|segment| segment.share())
         else {
@@ -153,11 +162,11 @@ impl EvictionScan {
             return false;
         };
         if !log.is_pinned(live.hash) || live.record.is_stub() {
-            return log.demote(shared, live);
+            return log.demote(shared, live, now);
         }
         self.kept_words += live.record.words();
-        self.kept_words < 2 * KEPT_WORDS_MAX
-            && log.relocate(shared, live, home.queue(QueueKind::Main), live.record.uses())
+        let main = home.queue(QueueKind::of(QueueStage::Main, log.content_of(live.record)));
+        self.kept_words < 2 * KEPT_WORDS_MAX && log.relocate(shared, live, main, live.record.uses())
     }
 }
 

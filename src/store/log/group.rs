@@ -3,9 +3,10 @@
 //! Each namespace has a group for its items, and another for the replicas that it can spare. A segment
 //! belongs to one group, so a protected namespace costs the eviction of the others nothing.
 
+use crate::index::ENTRY_BYTES;
 use crate::log::arena::Segment;
 use crate::log::queue::{NumberedSegment, Queue};
-use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::queue_id::{GroupId, QueueContent, QueueId, QueueKind, QueueStage};
 use crate::stats::NamespaceStats;
 use crossbeam_utils::CachePadded;
 use ringcached_namespace::NAMESPACE_IDS;
@@ -33,8 +34,6 @@ pub(crate) struct ItemGroup {
     stats: NamespaceStats,
     /// The part of its bytes that is in [`NamespaceUsage`].
     published_bytes: usize,
-    /// The position of the flash log at which its values will have been no more than its share of all writes.
-    flash_repaid_at: u64,
 }
 
 /// The bytes of each group in all stripes together. Items are not spread evenly, least of all large
@@ -155,15 +154,6 @@ impl Groups {
 }
 
 impl ItemGroup {
-    /// How far the flash log has to advance from `head` until the group has written no more than its share.
-    pub(crate) fn flash_debt(&self, head: u64) -> u64 {
-        self.flash_repaid_at.saturating_sub(head)
-    }
-
-    pub(crate) fn add_flash_debt(&mut self, head: u64, bytes: u64) {
-        self.flash_repaid_at = self.flash_repaid_at.max(head).saturating_add(bytes);
-    }
-
     #[inline]
     pub(crate) fn queue(&self, kind: QueueKind) -> &Queue {
         &self.queues[kind as usize]
@@ -176,6 +166,19 @@ impl ItemGroup {
 
     pub(crate) fn live_words(&self) -> usize {
         self.live_words
+    }
+
+    /// The words of its two queues with this content.
+    pub(crate) fn words_of(&self, content: QueueContent) -> usize {
+        let words = |stage| self.queue(QueueKind::of(stage, content)).words();
+        words(QueueStage::Small) + words(QueueStage::Main)
+    }
+
+    /// About how much memory it would free by moving all that it can to flash.
+    pub(crate) fn movable_bytes(&self) -> usize {
+        let in_segments = 4 * self.words_of(QueueContent::Movable);
+        let records = 4 * self.live_words + self.stats.items as usize * ENTRY_BYTES;
+        if in_segments == 0 { 0 } else { in_segments + self.bytes().saturating_sub(records) }
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -20,7 +20,7 @@ use crate::log::arena::{
 };
 use crate::log::group::{Groups, ItemGroup};
 use crate::log::queue::{NumberedSegment, Queue, SparseSegment};
-use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::queue_id::{GroupId, QueueContent, QueueId, QueueKind, QueueStage};
 use crate::log::record::{KeyRoom, NewRecord, Payload, Record};
 use crate::namespaces::retention::Retention;
 use crate::replica::digest::DigestEntry;
@@ -135,11 +135,11 @@ impl RecordLog {
         }
     }
 
-    /// The queue for a key that has no item: the main one if the key was evicted recently.
+    /// The stage for a key that has no item: the main one if the key was evicted recently.
     #[inline]
-    pub(crate) fn queue_for_new(&mut self, group: GroupId, hash: KeyHash) -> QueueKind {
+    pub(crate) fn stage_for_new(&mut self, group: GroupId, hash: KeyHash) -> QueueStage {
         let ghost = if group.is_spare() { &mut self.spare_ghost } else { &mut self.ghost };
-        if ghost.recall(hash) { QueueKind::Main } else { QueueKind::Small }
+        if ghost.recall(hash) { QueueStage::Main } else { QueueStage::Small }
     }
 
     /// Makes a ghost of a replica that is missing here. Returns whether it was one already.
@@ -166,6 +166,16 @@ impl RecordLog {
         let namespace = self.retention.namespace_of(live.record.key(&mut KeyRoom::new()), flags);
         let bytes_in_memory = if live.record.is_stub() { 0 } else { live.record.value_len() };
         self.retention.group_of(namespace, shared.digests.slot(live.hash), bytes_in_memory)
+    }
+
+    /// The queues that the record of an item belongs in. It may be in others if the flash policy has changed.
+    #[inline]
+    pub(crate) fn content_of(&self, record: Record<'_>) -> QueueContent {
+        if record.is_stub() {
+            QueueContent::Stubs
+        } else {
+            self.retention.content_for(record.value_len())
+        }
     }
 
     /// Adds an item of `bytes` to the account of its group if `sign` is 1, and takes it out if it is -1.
@@ -263,6 +273,9 @@ impl RecordLog {
             old.and_then(|old| Some((old, shared.arena.segment(old.segment)?)))
         {
             let record = Record::at(&segment, old.word);
+            if !matches!(new.payload, Payload::Flash(extent) if record.extent() == Some(extent)) {
+                release_value(shared, record);
+            }
             self.kill(&segment, record);
             self.count_item(shared, segment.queue().group, -1, record.charge());
         }
@@ -392,12 +405,14 @@ impl RecordLog {
     #[inline(always)]
     pub(crate) fn evict(&mut self, shared: &StoreShared, live: LiveRecord<'_>, queue: QueueId) {
         let LiveRecord { segment, record, hash, .. } = live;
-        if queue.kind == QueueKind::Small && queue.group.is_spare() {
+        let is_new = queue.kind.stage() == QueueStage::Small;
+        if is_new && queue.group.is_spare() {
             self.remember_missing_replica(hash);
-        } else if queue.kind == QueueKind::Small {
+        } else if is_new {
             self.ghost.fit(self.items);
             self.ghost.remember(hash);
-        } else if queue.kind == QueueKind::Stubs {
+        }
+        if record.is_stub() {
             self.counts.evicted_from_flash += 1;
             self.counts.bytes_evicted_from_flash += record.value_len() as u64;
         }
@@ -434,6 +449,8 @@ impl RecordLog {
         self.kill(segment, record);
         if let Some(number) = record.large_value() {
             self.free_large_value(shared, number);
+        } else if !record.is_inline() {
+            release_value(shared, record);
         }
         if record.is_tombstone() {
             return None;
@@ -517,10 +534,13 @@ impl RecordLog {
 
     /// The size of a queue's next segment, whose first record has this length.
     fn next_segment_words(&self, queue: QueueId, words: usize) -> usize {
-        if queue.kind == QueueKind::Stubs {
-            return proportional_segment_words(words, self.queue(queue).words());
+        let group = self.groups.get(queue.group);
+        // With flash, a group has three times as many queues, and most of them are short.
+        if self.retention.flash_policy().is_some() && queue != QueueId::TOMBSTONES {
+            let alike = group.map_or(0, |group| group.words_of(queue.kind.content()));
+            return proportional_segment_words(words, alike);
         }
-        let live_words = self.groups.get(queue.group).map_or(0, ItemGroup::live_words);
+        let live_words = group.map_or(0, ItemGroup::live_words);
         if queue.group != GroupId::DEFAULT {
             return proportional_segment_words(words, live_words);
         }
@@ -701,11 +721,21 @@ impl RecordLog {
         figures.reads_expired += counts.reads_expired;
         figures.reads_flushed += counts.reads_flushed;
         figures.flash.promoted += counts.promoted;
+        figures.flash.rewritten += counts.rewritten;
+        figures.flash.refilled += counts.refilled;
         figures.flash.evicted += counts.evicted_from_flash;
         figures.flash.evicted_bytes += counts.bytes_evicted_from_flash;
         for (_, group) in self.groups.iter() {
             figures.flash.items += group.stats().flash_items;
             figures.flash.bytes += group.stats().flash_bytes;
         }
+    }
+}
+
+/// Lets the flash log reuse the space of a record's value, if it is a stub.
+#[cold]
+fn release_value(shared: &StoreShared, record: Record<'_>) {
+    if let Some((flash, extent)) = shared.flash.as_ref().zip(record.extent()) {
+        flash.release(extent);
     }
 }

@@ -3,7 +3,7 @@
 use ringcached_namespace::NamespaceId;
 
 /// One queue of a stripe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueueId {
     pub(crate) group: GroupId,
     pub(crate) kind: QueueKind,
@@ -14,24 +14,76 @@ impl QueueId {
     pub(crate) const TOMBSTONES: Self = GroupId::DEFAULT.queue(QueueKind::Tombstones);
 }
 
-/// The queues of a group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The queues of a group. Items have one for each [stage](QueueStage) and each [content](QueueContent).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum QueueKind {
-    /// New items.
     #[default]
     Small,
-    /// Items that were read while in the small queue.
     Main,
-    /// Items whose values are on flash, nearly in the order of the file.
-    Stubs,
+    SmallMovable,
+    MainMovable,
+    SmallStubs,
+    MainStubs,
     /// Tombstones. They make room first, so that deletes evict no items.
     Tombstones,
 }
 
+/// How far an item has come in S3-FIFO.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueStage {
+    /// It is new.
+    Small,
+    /// It was read while it was new.
+    Main,
+}
+
+/// Where the value of an item is. Without flash, all are resident.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueContent {
+    /// In memory, which it can only leave by eviction.
+    Resident,
+    /// In memory, from where it can move to flash.
+    Movable,
+    /// On flash.
+    Stubs,
+}
+
 impl QueueKind {
-    pub(crate) const ALL: [Self; 4] = [Self::Small, Self::Main, Self::Stubs, Self::Tombstones];
-    pub(crate) const OF_ITEMS: [Self; 3] = [Self::Small, Self::Main, Self::Stubs];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Small,
+        Self::Main,
+        Self::SmallMovable,
+        Self::MainMovable,
+        Self::SmallStubs,
+        Self::MainStubs,
+        Self::Tombstones,
+    ];
+    pub(crate) const OF_ITEMS: [Self; 6] = *Self::ALL.first_chunk().unwrap();
+
+    #[inline]
+    pub(crate) fn of(stage: QueueStage, content: QueueContent) -> Self {
+        Self::ALL[2 * content as usize + stage as usize]
+    }
+
+    #[inline]
+    pub(crate) fn stage(self) -> QueueStage {
+        if (self as u8).is_multiple_of(2) { QueueStage::Small } else { QueueStage::Main }
+    }
+
+    #[inline]
+    pub(crate) fn content(self) -> QueueContent {
+        match self {
+            Self::Small | Self::Main | Self::Tombstones => QueueContent::Resident,
+            Self::SmallMovable | Self::MainMovable => QueueContent::Movable,
+            Self::SmallStubs | Self::MainStubs => QueueContent::Stubs,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn has_stubs(self) -> bool {
+        self.content() == QueueContent::Stubs
+    }
 }
 
 /// One of the two groups of a namespace. The spare one has the replicas that memory can do without, because

@@ -1,13 +1,13 @@
-//! Moves values from a stripe's log to flash, and drops the stubs whose values are gone.
+//! Moves values from a stripe's log to flash.
 
 use super::{LiveRecord, RecordLog};
-use crate::flash::checksum_seed;
-use crate::log::queue_id::{GroupId, QueueKind};
-use crate::log::record::{KeyRoom, Payload, Record};
+use crate::log::queue_id::{GroupId, QueueContent, QueueKind, QueueStage};
+use crate::log::record::{KeyRoom, Payload};
 use crate::shared::StoreShared;
 use bytes::Bytes;
-use ringcached_flash::Extent;
+use ringcached_flash::{Extent, ValueOrigin};
 use ringcached_namespace::NamespaceId;
+use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
 
 /// A value comes back to memory if it is read twice before this part of the memory (1 / 16) has been read
@@ -16,14 +16,25 @@ const REREAD_PART: usize = 16;
 
 impl RecordLog {
     /// Moves the value of an item to flash, and leaves a stub. Returns false if it stays in memory.
-    pub(crate) fn demote(&mut self, shared: &StoreShared, live: LiveRecord<'_>) -> bool {
+    pub(crate) fn demote(
+        &mut self,
+        shared: &StoreShared,
+        live: LiveRecord<'_>,
+        now: Timestamp,
+    ) -> bool {
         self.retention.suits_flash(live.record.value_len())
-            && self.try_to_demote(shared, live).is_some()
+            && self.try_to_demote(shared, live, now).is_some()
     }
 
-    fn try_to_demote(&mut self, shared: &StoreShared, live: LiveRecord<'_>) -> Option<()> {
+    fn try_to_demote(
+        &mut self,
+        shared: &StoreShared,
+        live: LiveRecord<'_>,
+        now: Timestamp,
+    ) -> Option<()> {
         let LiveRecord { record, hash, .. } = live;
-        if record.is_stub() || self.is_pinned(hash) {
+        let flash = shared.flash.as_ref()?;
+        if record.is_stub() || self.is_pinned(hash) || !flash.fits(record.value_len()) {
             return None;
         }
         let mut room = KeyRoom::new();
@@ -39,14 +50,20 @@ impl RecordLog {
             },
             Bytes::from_owner,
         );
-        let extent =
-            self.append_to_flash(shared, group, value, checksum_seed(key, record.version()))?;
-        let stub = record.with_payload(key, Payload::Flash(extent));
-        let queue = group.queue(QueueKind::Stubs);
-        if self.queue(queue).tail(stub.words()).is_none() {
-            self.extend_queue(shared, queue, stub.words())?;
+        // The stub keeps what the item has earned, so that it doesn't compete with hot items unless it has been read.
+        let stage = if record.is_fetched() { QueueStage::Main } else { QueueStage::Small };
+        let queue = group.queue(QueueKind::of(stage, QueueContent::Stubs));
+        let len = value.len();
+        let words = record.with_payload(key, Payload::Flash(Extent { position: 0, len })).words();
+        if self.queue(queue).tail(words).is_none() {
+            self.extend_queue(shared, queue, words)?;
         }
-        let segment = self.queue(queue).tail(stub.words())?.clone();
+        let segment = self.queue(queue).tail(words)?.clone();
+        let now_ms = shared.version_time(now).unix_ms();
+        let extent = flash
+            .append(value, shared.flash_label(hash, record), ValueOrigin::Memory, now_ms)
+            .or_else(|| self.retention.is_replicated(group).then(|| flash.lose(len)))?;
+        let stub = record.with_payload(key, Payload::Flash(extent));
         shared.count_moved(self.stripe);
         self.rewrite(shared, hash, segment, &stub)?;
         if let Some(number) = record.large_value() {
@@ -67,15 +84,8 @@ impl RecordLog {
         if group.is_spare() || self.retention.never_evicts(group) {
             return None;
         }
-        let flash = shared.flash.as_ref()?;
-        let (Some(share), Some(own)) = (self.flash_share(shared, group), self.groups.get(group))
-        else {
-            return Some(group);
-        };
-        // Values that have died since count too, because writing them has overwritten others.
-        let is_flooding = own.flash_debt(flash.head()) >= flash.capacity()
-            && self.groups.iter().any(|(id, other)| id != group && other.stats().flash_items > 0);
-        (own.stats().flash_bytes < share && !is_flooding).then_some(group)
+        let used = self.groups.get(group).map_or(0, |own| own.stats().flash_bytes);
+        self.flash_share(shared, group).is_none_or(|share| used < share).then_some(group)
     }
 
     /// The bytes of flash that a group may have in this stripe, if it has a limit.
@@ -83,59 +93,6 @@ impl RecordLog {
         let part = self.retention.quota(group).max? as f64 / shared.memory.limit() as f64;
         let bytes = part * shared.flash.as_ref()?.capacity() as f64;
         Some(shared.memory.per_stripe(bytes as usize).max(1) as u64)
-    }
-
-    /// Appends a value to the flash log, and charges that to the group of its stub.
-    pub(crate) fn append_to_flash(
-        &mut self,
-        shared: &StoreShared,
-        group: GroupId,
-        value: Bytes,
-        seed: u64,
-    ) -> Option<Extent> {
-        let flash = shared.flash.as_ref()?;
-        let extent = flash.append(value, seed)?;
-        if let Some(share) = self.flash_share(shared, group) {
-            let debt = (extent.len as f64 / share as f64 * flash.capacity() as f64) as u64;
-            let group = self.groups.get_mut(group);
-            // A group that has had the file to itself owes no more than one round.
-            if group.flash_debt(extent.position) < flash.capacity() {
-                group.add_flash_debt(extent.position, debt);
-            }
-        }
-        Some(extent)
-    }
-
-    /// Evicts the oldest stubs for as long as their values have been overwritten, and looks at no more than
-    /// `records_max` of them. Returns whether there may be more.
-    pub(crate) fn drop_overwritten(
-        &mut self,
-        shared: &StoreShared,
-        mut records_max: usize,
-    ) -> bool {
-        let Some(flash) = &shared.flash else { return false };
-        for queue in self.groups.ids().map(|group| group.queue(QueueKind::Stubs)) {
-            while let Some(((number, segment), mut word)) = self.queue(queue).front() {
-                while word < segment.filled() && records_max > 0 {
-                    let record = Record::at(&segment, word);
-                    if !record.is_dead() && record.extent().is_some_and(|extent| flash.has(extent))
-                    {
-                        break;
-                    }
-                    if let Some(live) = LiveRecord::at(shared, number, &segment, word) {
-                        self.evict(shared, live, queue);
-                    }
-                    word += record.words() as u32;
-                    records_max -= 1;
-                }
-                let has_stopped = word < segment.filled();
-                self.advance_scan(shared, queue, word);
-                if has_stopped {
-                    break;
-                }
-            }
-        }
-        records_max == 0
     }
 
     /// Remembers that a value of this length was read from flash. Returns whether that has happened a

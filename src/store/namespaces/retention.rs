@@ -2,7 +2,7 @@
 
 use crate::flash::FlashPolicy;
 use crate::log::group::NamespaceUsage;
-use crate::log::queue_id::GroupId;
+use crate::log::queue_id::{GroupId, QueueContent};
 use ringcached_namespace::{
     Copies, HOT_REPLICA_PERCENT, NAMESPACE_IDS, NamespaceId, NamespaceTable, WhenFull,
 };
@@ -22,6 +22,7 @@ pub(crate) struct Retention {
     table: NamespaceTable,
     /// For each slot, whether another node is its primary and is going to stay so.
     replica_slots: Arc<[bool]>,
+    has_replicas: bool,
     quotas: [Quota; NAMESPACE_IDS],
     /// None in a store without flash.
     flash: Option<FlashPolicy>,
@@ -42,6 +43,7 @@ pub(crate) struct Quota {
     pub(crate) spare_percent: usize,
     /// A replica is a spare one if it has this many bytes of its value in memory.
     spare_from_bytes: usize,
+    has_all_copies: bool,
 }
 
 impl Quota {
@@ -82,9 +84,10 @@ impl Retention {
                     (Copies::All, _) => usize::MAX,
                     _ => 0,
                 },
+                has_all_copies: policy.copies == Copies::All,
             };
         }
-        Self { table, replica_slots, quotas, flash }
+        Self { table, has_replicas: replica_slots.contains(&true), replica_slots, quotas, flash }
     }
 
     pub(crate) fn flash_policy(&self) -> Option<FlashPolicy> {
@@ -95,6 +98,17 @@ impl Retention {
     #[inline]
     pub(crate) fn suits_flash(&self, value_len: usize) -> bool {
         self.flash.is_some_and(|flash| value_len >= flash.item_bytes_min())
+    }
+
+    /// The queues for an item that has a value of this length in memory.
+    #[inline]
+    pub(crate) fn content_for(&self, value_len: usize) -> QueueContent {
+        if self.suits_flash(value_len) { QueueContent::Movable } else { QueueContent::Resident }
+    }
+
+    /// Whether other nodes have the items of a group too. A node that holds replicas has them held by others in turn.
+    pub(crate) fn is_replicated(&self, group: GroupId) -> bool {
+        self.has_replicas && self.quota(group).has_all_copies
     }
 
     pub(crate) fn table(&self) -> &NamespaceTable {

@@ -10,17 +10,17 @@ pub(crate) mod read_reports;
 pub(crate) mod recent_reads;
 pub(crate) mod retired;
 
-use crate::log::RecordLog;
-use crate::log::arena::{Place, Segment};
+use crate::index::PREFETCH_MAX;
+use crate::log::arena::Place;
 use crate::log::record::{KeyRoom, Record};
+use crate::log::{LiveRecord, RecordLog};
 use crate::namespaces::RetentionChange;
 use crate::replica::forgotten::Forgotten;
 use crate::replica::merge::{CopySource, MergeOutcome};
-use crate::state::{Store, WalkPosition};
+use crate::state::Store;
 use crate::stripe::{StoreRequest, WriteOrigin};
 use crate::values::found::StoredItem;
 use crate::walk::{FullWalk, WALK_ITEMS};
-use ringcached_flash::Flash;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp, Version};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
@@ -68,6 +68,23 @@ impl<'a> StoreReplica<'a> {
         let request = StoreRequest { key, now, large_value: None, origin };
         self.store.write(key.hash, now, |stripe| {
             stripe.merge(&self.store.shared, request, copied, source)
+        })
+    }
+
+    /// Merges a copy that has come without its value, because a `touch` has not changed that. If this store has another
+    /// value, it ends up as if it had evicted the item.
+    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
+    pub fn merge_touch(
+        self,
+        key: HashedKey<'_>,
+        now: Timestamp,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
+    ) -> MergeOutcome {
+        self.store.flushes().flush_if_due(now);
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Copy };
+        self.store.write(key.hash, now, |stripe| {
+            stripe.merge_touch(&self.store.shared, request, copied, source)
         })
     }
 
@@ -149,8 +166,7 @@ impl<'a> StoreReplica<'a> {
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
         let shared = &self.store.shared;
-        let has_room = |flash: &Arc<Flash>| flash.head() < flash.capacity() / 4 * 3;
-        shared.memory.is_nearly_full() && !shared.flash.as_ref().is_some_and(has_room)
+        shared.memory.is_nearly_full() && shared.flash.iter().all(|flash| flash.is_nearly_full())
     }
 
     /// Learns that all nodes with a copy of these slots have failed. For ten minutes, a miss in one
@@ -181,46 +197,70 @@ impl<'a> StoreReplica<'a> {
         self,
         walk: &mut FullWalk,
         now: Timestamp,
-        visit: impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
+        mut visit: impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
     ) -> bool {
+        let shared = &self.store.shared;
+        if let Some(flash) = self.store.flash()
+            && let Some(values) = walk.next_values(flash.log())
+        {
+            for values in values.chunks(PREFETCH_MAX) {
+                flash.prefetch(values);
+                for &value in values {
+                    flash.with_stub(value, |log, live, _| {
+                        // A value that spans pages is shown with the first.
+                        if live
+                            .record
+                            .extent()
+                            .is_some_and(|extent| extent.position == value.position)
+                        {
+                            self.list_record(log, live, now, &mut visit);
+                        }
+                    });
+                }
+            }
+            return true;
+        }
+        let shown = walk.shown_by_pages();
+        let was_shown = |record: Record<'_>| {
+            shown.zip(record.extent()).is_some_and(|(heads, extent)| {
+                heads.follow(extent) && shared.flash.iter().all(|flash| flash.has(extent))
+            })
+        };
         self.store.advance_walk(walk, |from| {
             let listed = self.store.with_locked_segment(from.segment, |log, segment| {
-                let from = from.within(segment);
-                let place = Place::new(from.segment, from.word);
-                let word = self.list_records(log, segment, place, now, visit);
-                let reached = WalkPosition { word, ..from };
-                (reached, (word < segment.filled()).then_some(reached))
+                let mut at = from.within(segment);
+                for _ in 0..WALK_ITEMS {
+                    if at.word >= segment.filled() {
+                        break;
+                    }
+                    let record = Record::at(segment, at.word);
+                    if !was_shown(record)
+                        && let Some(live) = LiveRecord::at(shared, at.segment, segment, at.word)
+                    {
+                        self.list_record(log, live, now, &mut visit);
+                    }
+                    at.word += record.words() as u32;
+                }
+                (at, (at.word < segment.filled()).then_some(at))
             });
             listed.unwrap_or((from, None))
         })
     }
 
-    /// Shows some records of one segment, starting at `place`. Returns the word that it reached.
-    fn list_records(
+    #[inline]
+    fn list_record(
         self,
         log: &mut RecordLog,
-        segment: &Segment,
-        mut place: Place,
+        LiveRecord { place, record, hash, .. }: LiveRecord<'_>,
         now: Timestamp,
-        mut visit: impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
-    ) -> u32 {
+        visit: &mut impl FnMut(KeyHash, Key<'_>, &StoredItem<'_>),
+    ) {
         let shared = &self.store.shared;
-        for _ in 0..WALK_ITEMS {
-            if place.word >= segment.filled() {
-                break;
-            }
-            let record = Record::at(segment, place.word);
-            if !record.is_dead() {
-                let hash = shared.hash(record);
-                if shared.is_removable(record, now) {
-                    log.counts_mut().crawled += 1;
-                    log.remove_expired(shared, hash, place, record);
-                } else {
-                    visit(hash, record.key(&mut KeyRoom::new()), &shared.stored_item(record));
-                }
-            }
-            place.word += record.words() as u32;
+        if shared.is_removable(record, now) {
+            log.counts_mut().crawled += 1;
+            log.remove_expired(shared, hash, place, record);
+        } else {
+            visit(hash, record.key(&mut KeyRoom::new()), &shared.stored_item(record));
         }
-        place.word
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct StripeCounters {
     pub(crate) bytes_evicted_from_flash: u64,
     pub(crate) rereads: u64,
     pub(crate) promoted: u64,
+    pub(crate) rewritten: u64,
+    pub(crate) refilled: u64,
 }
 
 /// Statistics of a store: its present state, and counters since its start.
@@ -70,6 +72,10 @@ pub struct FlashItemStats {
     pub bytes: u64,
     /// Values that have come back to memory.
     pub promoted: u64,
+    /// Values that were written again, so that their page could be reused.
+    pub rewritten: u64,
+    /// Values that the disk had lost, and that this node has again.
+    pub refilled: u64,
     /// Items that were evicted while their values were on flash.
     pub evicted: u64,
     /// Bytes of their values.

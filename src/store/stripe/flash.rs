@@ -1,26 +1,52 @@
 //! Stores items whose values are on flash from the start, and brings values back from there.
 
-use super::{StoreRequest, Stripe, WriteOrigin};
-use crate::flash::{FlashLoad, OnFlash, checksum_seed};
+use super::{ExistingRecord, StoreRequest, Stripe, WriteOrigin, has_value_of};
+use crate::flash::{FlashLoad, OnFlash};
 use crate::log::LiveRecord;
 use crate::log::arena::Place;
-use crate::log::queue_id::QueueKind;
+use crate::log::queue_id::{QueueKind, QueueStage};
 use crate::log::record::{INLINE_VALUE_BYTES_MAX, KeyRoom, NewRecord, Payload, Record};
 use crate::replica::merge::MergeOutcome;
 use crate::shared::StoreShared;
-use crate::values::large::SharedValue;
 use bytes::Bytes;
-use ringcached_flash::Extent;
-use ringcached_protocol::item::{HashedKey, ReplicatedBody, ReplicatedItem, Timestamp, Version};
+use ringcached_flash::{Extent, ValueOrigin};
+use ringcached_protocol::item::{HashedKey, ReplicatedBody, ReplicatedItem, Timestamp};
 
 impl Stripe {
-    /// Writes a transferred value straight to flash if memory is nearly full. Returns none if it belongs in memory.
+    /// Stores a copy without bringing its value to memory, if it need not be there.
     #[inline(never)]
-    pub(super) fn send_to_flash(
+    pub(super) fn store_on_flash(
         &mut self,
         shared: &StoreShared,
-        key: HashedKey<'_>,
-        version: Version,
+        request: StoreRequest<'_>,
+        present: Option<&ExistingRecord>,
+        copied: &ReplicatedItem<'_>,
+        body: &ReplicatedBody<'_>,
+    ) -> Option<MergeOutcome> {
+        if let Some(present) = present {
+            if !present.queue.kind.has_stubs() {
+                return None;
+            }
+            if has_value_of(&present.old.meta, copied) && present.old.value_len == body.value.len()
+            {
+                let outcome = self.follow_touch(shared, request, present, copied, body);
+                // The search for room may have moved the record, so the caller must not go on with it.
+                return Some(outcome.unwrap_or(MergeOutcome::NoRoom));
+            }
+        }
+        if request.origin != WriteOrigin::Transfer {
+            return None;
+        }
+        let extent = self.send_to_flash(shared, request, copied, body)?;
+        Some(self.store_stub(shared, request, copied, body, extent))
+    }
+
+    /// Writes a transferred value straight to flash if memory is nearly full. Returns none if it belongs in memory.
+    fn send_to_flash(
+        &mut self,
+        shared: &StoreShared,
+        StoreRequest { key, now, .. }: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
         body: &ReplicatedBody<'_>,
     ) -> Option<Extent> {
         let retention = self.log.retention();
@@ -39,7 +65,9 @@ impl Stripe {
             return None;
         }
         let value = Bytes::copy_from_slice(body.value);
-        self.log.append_to_flash(shared, group, value, checksum_seed(key.key, version))
+        let label = shared.unread_flash_label(key.hash, copied.version, copied.expiry);
+        let now_ms = shared.version_time(now).unix_ms();
+        shared.flash.as_ref()?.append(value, label, ValueOrigin::Transfer, now_ms)
     }
 
     /// See [`StoreFlash::restore`](crate::StoreFlash::restore).
@@ -53,15 +81,18 @@ impl Stripe {
         let version = copied.version;
         let is_current = !shared.is_version_flushed(request.key.key, version)
             && shared.version_of(request.key).0 < version;
-        let (Some(body), true) = (&copied.body, is_current) else { return MergeOutcome::Outdated };
+        let (Some(body), Some(flash), true) = (&copied.body, &shared.flash, is_current) else {
+            return MergeOutcome::Outdated;
+        };
+        let label = shared.unread_flash_label(request.key.hash, version, copied.expiry);
+        let extent = flash.restore(extent, label);
         shared.observe_version(version, request.now);
         self.clock.observe(version);
         self.store_stub(shared, request, copied, body, extent)
     }
 
     /// Stores a copied item whose value is at this extent, in place of the local one.
-    #[inline(never)]
-    pub(super) fn store_stub(
+    fn store_stub(
         &mut self,
         shared: &StoreShared,
         StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
@@ -89,10 +120,11 @@ impl Stripe {
             shared.digests.slot(hash),
             0,
         );
-        let queue = group.queue(QueueKind::Stubs);
+        let queue = group.queue(QueueKind::SmallStubs);
         let Some(segment) =
             self.reclaimer.segment_with_room(&mut self.log, shared, queue, stub.words(), now)
         else {
+            shared.flash.iter().for_each(|flash| flash.release(extent));
             return MergeOutcome::NoRoom;
         };
         self.log.counts_mut().total += 1;
@@ -109,14 +141,10 @@ impl Stripe {
     ) -> Result<(), OnFlash> {
         let hash = request.key.hash;
         match self.find(shared, request).map(|present| present.queue.kind) {
-            Some(QueueKind::Stubs) => {
+            Some(kind) if kind.has_stubs() => {
                 let load = load.filter(|load| stub_of(shared, load).is_some()).ok_or(OnFlash)?;
-                let value = load.outcome().ok_or(OnFlash)?;
-                if value
-                    .ok()
-                    .and_then(|value| self.promote(shared, load, value, request.now))
-                    .is_none()
-                {
+                _ = load.outcome().ok_or(OnFlash)?;
+                if self.promote(shared, load, request.now).is_none() {
                     self.evict_stub(shared, stub_of(shared, load));
                 }
             }
@@ -135,10 +163,7 @@ impl Stripe {
         load: &FlashLoad,
         now: Timestamp,
     ) {
-        let (Some(Ok(value)), Some(policy)) = (load.outcome(), self.log.retention().flash_policy())
-        else {
-            return;
-        };
+        let Some(policy) = self.log.retention().flash_policy() else { return };
         // Another value has to go to flash for each one that comes back.
         let is_busy = !shared.flash.iter().all(|flash| flash.has_time_to_spare());
         if is_busy
@@ -149,18 +174,18 @@ impl Stripe {
         }
         self.log.counts_mut().rereads += 1;
         if self.log.counts_mut().rereads.is_multiple_of(policy.recache_rate.into()) {
-            self.promote(shared, load, value, now);
+            self.promote(shared, load, now);
         }
     }
 
-    /// Replaces a stub by a record with its value. Returns none if the stub is gone, or there is no room.
-    fn promote(
+    /// Replaces a stub by a record with its value. Returns none if the load has failed, the stub is gone, or there is no room.
+    pub(crate) fn promote(
         &mut self,
         shared: &StoreShared,
         load: &FlashLoad,
-        value: &SharedValue,
         now: Timestamp,
     ) -> Option<Place> {
+        let value = load.outcome()?.ok()?;
         let bytes = value.as_ref();
         let is_large = bytes.len() > INLINE_VALUE_BYTES_MAX;
         let payload = if is_large {
@@ -186,11 +211,44 @@ impl Stripe {
         if let Payload::Large { number, .. } = &mut new.payload {
             *number = self.keep_large_value(shared, bytes, Some(value), now)?;
         }
-        let written = self.rewrite(shared, request, QueueKind::Main, &new);
+        let written = self.rewrite(shared, request, QueueStage::Main, &new);
         if written.is_some() {
             self.log.counts_mut().promoted += 1;
+            self.log.counts_mut().refilled += u64::from(load.has_made_up_for_disk());
         } else if let Payload::Large { number, .. } = new.payload {
             self.log.free_large_value(shared, number);
+        }
+        written
+    }
+
+    /// See [`StoreFlash::rewrite`](crate::StoreFlash::rewrite).
+    pub(crate) fn rewrite_value(
+        &mut self,
+        shared: &StoreShared,
+        load: &FlashLoad,
+        now: Timestamp,
+    ) -> Option<Place> {
+        let flash = shared.flash.as_ref()?;
+        let value = Bytes::from_owner(load.outcome()?.ok()?.clone());
+        let place = stub_of(shared, load)?;
+        let segment = shared.arena.segment(place.segment)?;
+        let record = Record::at(&segment, place.word);
+        let label = shared.flash_label(load.hash(), record);
+        // A value that replaces a lost one is no extra wear, so it doesn't count towards the budget for that.
+        let origin =
+            if load.has_made_up_for_disk() { ValueOrigin::Transfer } else { ValueOrigin::Rewrite };
+        let extent = flash.append(value, label, origin, shared.version_time(now).unix_ms())?;
+        let mut room = KeyRoom::new();
+        let new = record.with_payload(record.key(&mut room), Payload::Flash(extent));
+        let stage = segment.queue().kind.stage();
+        drop(segment);
+        let key = HashedKey { key: new.key, hash: load.hash() };
+        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Copy };
+        let written = self.rewrite(shared, request, stage, &new);
+        match written {
+            None => flash.release(extent),
+            Some(_) if origin == ValueOrigin::Rewrite => self.log.counts_mut().rewritten += 1,
+            Some(_) => self.log.counts_mut().refilled += 1,
         }
         written
     }

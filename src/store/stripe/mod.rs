@@ -13,7 +13,7 @@ use crate::config::StoreConfig;
 use crate::eviction::reclaim::{EvictionDebt, Reclaimer};
 use crate::eviction::trim::Trim;
 use crate::log::arena::Place;
-use crate::log::queue_id::{GroupId, QueueId, QueueKind};
+use crate::log::queue_id::{GroupId, QueueContent, QueueId, QueueKind, QueueStage};
 use crate::log::record::{INLINE_VALUE_BYTES_MAX, NewRecord, Payload, Record};
 use crate::log::{RecordLog, Written};
 use crate::namespaces::retention::Retention;
@@ -258,6 +258,15 @@ impl Stripe {
         let Meta { flags, cas, version, age_ms, .. } = present.old.meta;
         let version = version.successor();
         self.clock.observe(version);
+        if present.queue.kind.has_stubs() {
+            let amended = self.rewrite_metadata(shared, request, present, version, expiry, recache);
+            let present = self.find(shared, request);
+            return if amended.is_some() {
+                present
+            } else {
+                self.amend(shared, request, present, expiry, recache)
+            };
+        }
         let draft = ItemDraft { flags, expiry, cas: Some(cas), recache, value: NewValue::Kept };
         let mut buffer = Vec::new();
         let value = compose(shared, Some(present.place), draft.value, &mut buffer);
@@ -294,6 +303,27 @@ impl Stripe {
             shared.digests.replace(request.key.hash, entries[0], entries[1]);
             return Some(present);
         }
+        drop(segment);
+        let written =
+            self.rewrite_metadata(shared, request, &present, meta.version, expiry, recache);
+        // Without room for a copy the old record stays, unless it was evicted by the search for
+        // room.
+        present.place = written.or_else(|| shared.index.place(request.key.hash))?;
+        Some(present)
+    }
+
+    /// Writes the record of an item again with other metadata. Its value stays where it is, unless that is in the record.
+    fn rewrite_metadata(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: &ExistingRecord,
+        version: Version,
+        expiry: Expiry,
+        recache: RecacheState,
+    ) -> Option<Place> {
+        let segment = shared.arena.segment(present.place.segment)?;
+        let record = Record::at(&segment, present.place.word);
         let mut value = std::mem::take(&mut self.scratch);
         value.clear();
         let payload = match (record.large_value(), record.extent()) {
@@ -304,19 +334,23 @@ impl Stripe {
                 Payload::Inline(&value)
             }
         };
-        let second = shared.second(request.now);
-        let new =
-            NewRecord { expiry, recache, second, ..record.with_payload(request.key.key, payload) };
+        let old = present.old.meta;
+        let new = NewRecord {
+            version,
+            cas: (old.cas != version.0).then_some(old.cas),
+            expiry,
+            recache,
+            second: shared.second(request.now),
+            ..record.with_payload(request.key.key, payload)
+        };
         drop(segment);
-        let written = self.rewrite(shared, request, present.queue.kind, &new);
+        let written = self.rewrite(shared, request, present.queue.kind.stage(), &new);
         if written.is_some() {
-            shared.digests.replace(request.key.hash, entries[0], entries[1]);
+            let old = DigestEntry::of(old.version, old.recache);
+            shared.digests.replace(request.key.hash, old, DigestEntry::of(version, recache));
         }
         self.scratch = value;
-        // Without room for a copy the old record stays, unless it was evicted by the search for
-        // room.
-        present.place = written.or_else(|| shared.index.place(request.key.hash))?;
-        Some(present)
+        written
     }
 
     /// Appends a new record of an existing item to a queue. Returns none if there is no room, or the search
@@ -325,12 +359,15 @@ impl Stripe {
         &mut self,
         shared: &StoreShared,
         StoreRequest { key: HashedKey { key, hash }, now, .. }: StoreRequest<'_>,
-        kind: QueueKind,
+        stage: QueueStage,
         new: &NewRecord<'_>,
     ) -> Option<Place> {
         shared.count_moved(self.number);
         let retention = self.log.retention();
-        let bytes_in_memory = if kind == QueueKind::Stubs { 0 } else { new.value_len() };
+        let (content, bytes_in_memory) = match new.payload {
+            Payload::Flash(_) => (QueueContent::Stubs, 0),
+            _ => (retention.content_for(new.value_len()), new.value_len()),
+        };
         let namespace = retention.namespace_of(key, new.flags);
         let group = retention.group_of(namespace, shared.digests.slot(hash), bytes_in_memory);
         // The new record may refer to the old one's large value, which must not go to flash meanwhile.
@@ -338,7 +375,7 @@ impl Stripe {
         let room = self.reclaimer.segment_with_room(
             &mut self.log,
             shared,
-            group.queue(kind),
+            group.queue(QueueKind::of(stage, content)),
             new.words(),
             now,
         );
@@ -430,11 +467,12 @@ impl Stripe {
         if let Payload::Large { number, .. } = &mut new.payload {
             *number = self.keep_large_value(shared, value, received, now).ok_or(Outcome::NoRoom)?;
         }
-        let queue = group.queue(match present.map(|present| present.queue.kind) {
-            Some(QueueKind::Stubs) => QueueKind::Small,
-            Some(kind) => kind,
-            None => self.log.queue_for_new(group, hash),
-        });
+        let stage = match present.map(|present| present.queue.kind) {
+            Some(kind) if kind.has_stubs() => QueueStage::Small,
+            Some(kind) => kind.stage(),
+            None => self.log.stage_for_new(group, hash),
+        };
+        let queue = group.queue(QueueKind::of(stage, self.log.retention().content_for(len)));
         let Some(segment) =
             self.reclaimer.segment_with_room(&mut self.log, shared, queue, words, now)
         else {
@@ -642,6 +680,47 @@ impl Stripe {
         outcome
     }
 
+    /// See [`StoreReplica::merge_touch`](crate::StoreReplica::merge_touch).
+    pub(crate) fn merge_touch(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
+    ) -> MergeOutcome {
+        let present = self.find(shared, request);
+        let present = present.filter(|present| has_value_of(&present.old.meta, copied));
+        let outcome = match present.zip(copied.body) {
+            Some((present, body)) if present.old.meta.version < copied.version => {
+                self.follow_touch(shared, request, &present, copied, &body)
+            }
+            Some((present, body)) if source.has_current_expiry => {
+                Some(self.merge_metadata(shared, request, present, copied.expiry, body.recache))
+            }
+            Some(_) => Some(MergeOutcome::Outdated),
+            None => None,
+        };
+        outcome.unwrap_or_else(|| {
+            let removal =
+                ReplicatedItem { version: copied.version.predecessor(), body: None, ..*copied };
+            self.merge(shared, request, &removal, source)
+        })
+    }
+
+    /// Gives an item the version and the expiry that [shortening its life](Self::shorten_life) has given it on another node.
+    fn follow_touch(
+        &mut self,
+        shared: &StoreShared,
+        request: StoreRequest<'_>,
+        present: &ExistingRecord,
+        &ReplicatedItem { version, expiry, .. }: &ReplicatedItem<'_>,
+        body: &ReplicatedBody<'_>,
+    ) -> Option<MergeOutcome> {
+        self.clock.observe(version);
+        self.rewrite_metadata(shared, request, present, version, expiry, body.recache)?;
+        Some(MergeOutcome::Stored)
+    }
+
     /// Merges expiry and recache state of two copies of one write: these change without a new
     /// version.
     fn merge_metadata(
@@ -684,7 +763,7 @@ impl Stripe {
     ) -> Ordering {
         let place = present.place;
         let Some(segment) = shared.arena.segment(place.segment) else { return Ordering::Equal };
-        if present.queue.kind == QueueKind::Stubs {
+        if present.queue.kind.has_stubs() {
             return Ordering::Equal;
         }
         let mut local_value = std::mem::take(&mut self.scratch);
@@ -712,11 +791,11 @@ impl Stripe {
         if present.is_none() && self.collides_with_protected(shared, request.key, entry) {
             return MergeOutcome::NoRoom;
         }
-        if request.origin == WriteOrigin::Transfer
-            && present.as_ref().is_none_or(|present| present.queue.kind == QueueKind::Stubs)
-            && let Some(extent) = self.send_to_flash(shared, request.key, copied.version, body)
+        if shared.flash.is_some()
+            && let Some(outcome) =
+                self.store_on_flash(shared, request, present.as_ref(), copied, body)
         {
-            return self.store_stub(shared, request, copied, body, extent);
+            return outcome;
         }
         let draft = ItemDraft {
             flags: body.flags,
@@ -830,6 +909,13 @@ impl Stripe {
 pub(crate) fn item_bytes(key_len: usize, value_len: usize) -> usize {
     const HEADER: usize = 48 + 8 + 1 + 2;
     HEADER + key_len + value_len
+}
+
+/// Whether a copy is of the same write as an item, and at most a few touches ahead of it. Those keep the CAS token.
+fn has_value_of(item: &Meta, copied: &ReplicatedItem<'_>) -> bool {
+    copied.version >= item.version
+        && copied.version.is_touches_apart(item.version)
+        && copied.body.is_some_and(|body| body.cas == item.cas && body.flags == item.flags)
 }
 
 /// The [age](Meta::age_ms) of a value that is written at `time` under this version.

@@ -73,7 +73,7 @@ impl Store {
             if from.word == 0 {
                 let expired = segment.expires_from_s.load(Ordering::Relaxed) <= now.unix_s();
                 let may_have_idle = idle_limit_s(log).is_some()
-                    && segment.queue().kind != QueueKind::Stubs
+                    && !segment.queue().kind.has_stubs()
                     && log
                         .retention()
                         .suits_flash(segment.value_len_max.load(Ordering::Relaxed) as usize);
@@ -88,17 +88,7 @@ impl Store {
             if crawler.regrouping_rounds > 0 && segment.queue() != QueueId::TOMBSTONES {
                 self.regroup(log, segment, place, word.unwrap_or(segment.filled()));
             }
-            if let Some(last_second) =
-                idle_limit_s(log).and_then(|idle_s| self.shared.second(now).checked_sub(idle_s))
-            {
-                self.demote_idle(
-                    log,
-                    segment,
-                    place,
-                    word.unwrap_or(segment.filled()),
-                    last_second,
-                );
-            }
+            self.demote_idle(log, segment, place, word.unwrap_or(segment.filled()), now);
             (checked, word.map(|word| WalkPosition { word, ..from }))
         });
         let (checked, from) = outcome.unwrap_or_default();
@@ -112,15 +102,17 @@ impl Store {
         while place.word < end {
             if let Some(live) = LiveRecord::at(&self.shared, place.segment, segment, place.word) {
                 let home = log.home_of(&self.shared, live);
-                if home != queue.group {
-                    log.relocate(&self.shared, live, home.queue(queue.kind), live.record.uses());
+                let home =
+                    home.queue(QueueKind::of(queue.kind.stage(), log.content_of(live.record)));
+                if home != queue {
+                    log.relocate(&self.shared, live, home, live.record.uses());
                 }
             }
             place.word += Record::at(segment, place.word).words() as u32;
         }
     }
 
-    /// Moves the values from `place` up to the word `end` to flash if they were last used by `last_second`, as
+    /// Moves the values from `place` up to the word `end` to flash if they have been idle for too long, as
     /// far as the disk has time for them.
     fn demote_idle(
         &self,
@@ -128,9 +120,12 @@ impl Store {
         segment: &Segment,
         mut place: Place,
         end: u32,
-        last_second: u32,
+        now: Timestamp,
     ) {
         let shared = &self.shared;
+        let last_second =
+            idle_limit_s(log).and_then(|idle_s| shared.second(now).checked_sub(idle_s));
+        let Some(last_second) = last_second else { return };
         let has_time = || shared.flash.iter().all(|flash| flash.has_time_to_spare());
         while place.word < end
             && has_time()
@@ -140,7 +135,7 @@ impl Store {
             if record.accessed_second() <= last_second
                 && let Some(live) = LiveRecord::at(shared, place.segment, segment, place.word)
             {
-                log.demote(shared, live);
+                log.demote(shared, live, now);
             }
             place.word += record.words() as u32;
         }

@@ -7,6 +7,7 @@ mod largest;
 use crate::log::record::{KeyRoom, Record};
 use crate::state::{Store, WalkPosition};
 use crate::values::found::StoredItem;
+use ringcached_flash::{Flash, PageValue, StreamHeads};
 use ringcached_protocol::item::{Key, Timestamp};
 
 /// Maximum items that one step of a walk visits, with their stripe locked.
@@ -29,6 +30,61 @@ pub struct FullWalk {
     /// The store's count of moves when this round began.
     moved_before: u64,
     round: u32,
+    /// The segments at the beginning of the order that have values in memory.
+    segments_in_memory: u32,
+    pages: PageWalk,
+}
+
+/// The part of a [`FullWalk`] that follows the flash file.
+#[derive(Debug, Default)]
+enum PageWalk {
+    /// Stubs are shown in the order of their segments.
+    #[default]
+    Unwanted,
+    Wanted,
+    Begun {
+        /// The first position of each page that is left, the next one last.
+        left: Vec<u64>,
+        total: usize,
+        /// The position at which the next page goes on.
+        from: u64,
+        /// The values before these are on those pages.
+        heads: StreamHeads,
+    },
+}
+
+impl FullWalk {
+    /// A walk for [`StoreReplica::list`](crate::StoreReplica::list) that shows the values on flash in the order of the file,
+    /// so that they can be read in large pieces. The stubs of one segment are far apart there, because all stripes take turns.
+    /// It takes a lookup for each item, so it only pays if most values are going to be read.
+    #[must_use]
+    pub fn in_file_order() -> Self {
+        Self { pages: PageWalk::Wanted, ..Self::default() }
+    }
+
+    /// The next values on flash, if it is their turn. That comes between the segments with values and those with stubs.
+    pub(crate) fn next_values(&mut self, flash: &Flash) -> Option<Vec<PageValue>> {
+        if matches!(self.pages, PageWalk::Wanted)
+            && !self.order.is_empty()
+            && self.segment >= self.segments_in_memory
+        {
+            let (mut left, heads) = flash.pages_by_age();
+            left.reverse();
+            self.pages = PageWalk::Begun { total: left.len(), left, from: 0, heads };
+        }
+        let PageWalk::Begun { left, from, .. } = &mut self.pages else { return None };
+        let values = flash.values_on(*left.last()?, *from, WALK_ITEMS);
+        *from = values.get(WALK_ITEMS - 1).map_or(0, |last| last.position + 1);
+        if *from == 0 {
+            left.pop();
+        }
+        Some(values)
+    }
+
+    /// The point up to which the values on flash have been shown, once they have.
+    pub(crate) fn shown_by_pages(&self) -> Option<StreamHeads> {
+        if let PageWalk::Begun { heads, .. } = self.pages { Some(heads) } else { None }
+    }
 }
 
 /// Most rounds of one walk. To be missed, an item would have to move behind the walk in each of
@@ -74,10 +130,16 @@ impl Store {
     /// Progress of a full walk, from 0 to 1. Further rounds for moved items do not count.
     #[must_use]
     pub fn walked(&self, walk: &FullWalk) -> f64 {
-        match walk.round {
-            0 => (f64::from(walk.segment) / f64::from(self.shared.arena.numbers().max(1))).min(1.0),
-            _ => 1.0,
-        }
+        let segments = f64::from(self.shared.arena.numbers().max(1));
+        let passed = match &walk.pages {
+            _ if walk.round > 0 => segments,
+            PageWalk::Begun { left, total, .. } => {
+                let of_stubs = segments - f64::from(walk.segments_in_memory);
+                segments - of_stubs * left.len() as f64 / (*total).max(1) as f64
+            }
+            _ => f64::from(walk.segment),
+        };
+        (passed / segments).clamp(0.0, 1.0)
     }
 
     /// Advances a full walk by one step. `scan` returns the position it reached, and where to
@@ -96,7 +158,7 @@ impl Store {
         }
         if walk.round == 0 && walk.positions.is_empty() {
             walk.moved_before = self.shared.moved();
-            walk.order = self.order_for_flash();
+            (walk.order, walk.segments_in_memory) = self.order_for_flash();
         }
         let segment = walk.order.get(walk.segment as usize).copied().unwrap_or(walk.segment);
         let number = segment as usize;
@@ -110,17 +172,20 @@ impl Store {
         true
     }
 
-    /// Puts the items in memory first, because they are the hot ones, and the others in the order of the file.
-    fn order_for_flash(&self) -> Vec<u32> {
+    /// Puts the items in memory first, because they are the hot ones, and the others roughly in the order of the file.
+    /// Returns that order, and the number of segments before those of stubs.
+    fn order_for_flash(&self) -> (Vec<u32>, u32) {
         let segments = if self.shared.flash.is_some() { self.shared.arena.numbers() } else { 0 };
-        let mut order: Vec<u32> = (0..segments).collect();
-        order.sort_by_cached_key(|&number| {
+        let with_position = |number| {
             let first = self.with_locked_segment(number, |_, segment| {
                 (segment.filled() > 0).then(|| Record::at(segment, 0).extent())?
             });
-            first.flatten().map(|extent| extent.position)
-        });
-        order
+            (first.flatten().map(|extent| extent.position), number)
+        };
+        let mut order: Vec<_> = (0..segments).map(with_position).collect();
+        order.sort_unstable();
+        let in_memory = order.partition_point(|(position, _)| position.is_none());
+        (order.into_iter().map(|(_, number)| number).collect(), in_memory as u32)
     }
 
     /// Shows some items of a segment. Returns the position it reached, and where to continue in the

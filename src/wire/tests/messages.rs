@@ -1,14 +1,14 @@
 //! The encoding of every message, and the handling of invalid bytes.
 
 use crate::{
-    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, DecodeError,
-    EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, FencingMessage, Flush, FlushProposal,
-    ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected, Invalidate,
-    KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms, NamespacesNotice,
-    OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe, PhaseApplied, QueuedChange,
-    REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody, ReplicaItem, Replicate, Reply, Role,
-    SampledAccesses, SyncAnswer, SyncDone, TargetProgress, WitnessJournal, WriteAttempt, WriteId,
-    WriteTag, append_frame,
+    Ack, Announce, ApplyPhase, AskGaps, Clocks, CompareDigests, CompareItems, CopyCause,
+    DecodeError, EXECUTE_REQUESTS_MAX, Execute, Executed, FRAME_BYTES_MAX, FencingMessage, Flush,
+    FlushProposal, ForwardedRequest, Frames, HandOverOutbox, HandOverRemovals, Inspect, Inspected,
+    Invalidate, KeyChange, LeaseRequest, Message, MirrorLease, MirrorRequest, MirrorTerms,
+    NamespacesNotice, OutboxEntries, OutboxEntry, OutboxReport, OutboxState, PathProbe,
+    PhaseApplied, QueuedChange, REPLICATE_ITEMS_MAX, ReadLease, RecentReads, ReplicaBody,
+    ReplicaItem, Replicate, Reply, Role, SampledAccesses, SyncAnswer, SyncDone, TargetProgress,
+    WitnessJournal, WriteAttempt, WriteId, WriteTag, append_frame,
 };
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ const ITEM: ReplicaItem<'_> = ReplicaItem {
         flags: 70_000,
         stale: true,
         won: false,
-        is_first: true,
+        cause: CopyCause::Write,
         value: b"v\r\n",
     }),
     queued: Some(QueuedChange { number: 4, change: KeyChange::Write }),
@@ -479,7 +479,7 @@ fn frames_hold_the_largest_item() {
         flags: u32::MAX,
         stale: true,
         won: true,
-        is_first: true,
+        cause: CopyCause::Write,
         value: b"",
     };
     let item = ReplicaItem {
@@ -521,7 +521,9 @@ impl Parts {
         let cas = number / 3;
         let flags = *number as u32;
         let value = &text[..];
-        let body = ReplicaBody { cas, age_ms: !flags, flags, stale, won, is_first: won, value };
+        let cause =
+            [CopyCause::Later, CopyCause::Write, CopyCause::TouchOnFlash][flags as usize % 3];
+        let body = ReplicaBody { cas, age_ms: !flags, flags, stale, won, cause, value };
         let body = (*tag & 1 > 0).then_some(body);
         let key = &text[..text.len().min(KEY_BYTES_MAX)];
         ReplicaItem { key, version: *number, left_s: (*number >> 7) as u32, body, queued: None }

@@ -56,7 +56,7 @@ fn the_variants_in_messages_never_change() {
         assert_variants(|bytes| shown(Message::decode(bytes)), before, label, golden);
     };
     let request = |op: &[u8]| [&b"\0\0\0\0\0\0\x01\x01k"[..], op].concat();
-    check(&[0; 3], "role: ", "Primary HedgedRead ReplicaRead");
+    check(&[0; 3], "role: ", "Primary HedgedRead ReplicaRead ValueSource");
     check(&request(&[]), "op: ", "Get Store Delete Arithmetic Touch");
     check(&request(&[1]), "mode: ", "Set Add Replace Append Prepend Import");
     check(&request(&[3]), "kind: ", "Increment Decrement");
@@ -97,10 +97,10 @@ fn the_variants_in_gossip_never_change() {
     // All other fields are zero, except for the format and the number of copies.
     let info = |fields: &[u8]| shown(decode_info(&[&[1][..], fields, &[1, 0]].concat()));
     assert_variants(info, &[0; 15], "state: ", "Joining Synced Serving Leaving Stopping");
-    assert_variants(info, &[0; 23], "fitness: ", "Fit Impaired Withdrawn Strained");
-    let impaired = [&[0; 23][..], &[1]].concat();
+    assert_variants(info, &[0; 24], "fitness: ", "Fit Impaired Withdrawn Strained");
+    let impaired = [&[0; 24][..], &[1]].concat();
     assert_variants(info, &impaired, "Impaired(", "Starved HungThread BlockedLinks");
-    assert_variants(info, &[0; 24], "secrets: ", "One AcceptsNew AcceptsOld");
+    assert_variants(info, &[0; 25], "secrets: ", "One AcceptsNew AcceptsOld");
 }
 
 #[test]

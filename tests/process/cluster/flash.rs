@@ -65,10 +65,19 @@ fn a_node_with_the_flags_of_extstore_keeps_its_flash_over_a_restart() {
     );
     node.stop();
     assert!(fs::metadata(folder.join("warm")).unwrap().len() < 10 << 20);
+    fs::copy(folder.join("warm"), folder.join("old")).unwrap();
 
     let node = builder.clone().flags(&flags("64M")).start();
     assert_eq!(hits(&node, KEYS, |_| 0), KEYS);
     node.stop();
+
+    fs::rename(folder.join("warm"), folder.join("new")).unwrap();
+    fs::rename(folder.join("old"), folder.join("warm")).unwrap();
+    let node = builder.clone().flags(&flags("64M")).start();
+    node.wait_for_log("one of the two files is an old copy");
+    assert_eq!(node.count("stats", "curr_items"), 0);
+    node.stop();
+    fs::rename(folder.join("new"), folder.join("warm")).unwrap();
 
     let node = builder.flags(&flags("32M")).start();
     node.wait_for_log("left out because the flash file");
@@ -93,7 +102,7 @@ fn status_names_a_disk_that_is_corrupt_or_gone() {
     assert_prints(
         &format!("advise --server {}", cluster[0].address()),
         0,
-        "also keeps values on flash",
+        "enlarge the flash files",
     );
 }
 

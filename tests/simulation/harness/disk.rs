@@ -4,11 +4,12 @@ use crate::harness::random::Random;
 use crate::harness::world::Up;
 use ringcached_flash::Flash;
 use ringcached_flash::testing::MemoryDisk;
+use ringcached_protocol::item::Timestamp;
 use ringcached_store::{FlashPolicy, FlashTier, Store, StoredItem};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-/// With the filler's values, the log comes round about every ten seconds.
+/// With the filler's values, the whole file is written about every ten seconds.
 const FLASH_BYTES: u64 = 8 << 20;
 const QUEUE_BYTES: usize = 1 << 20;
 
@@ -24,6 +25,18 @@ pub(crate) enum DiskQuality {
     Sound,
     /// From time to time they crawl, hang, fail or flip bits. Any item may miss then.
     Faulty,
+    /// Only that of the first node does. That may cost an item only if no other owner can stand in for it.
+    OneFaulty,
+}
+
+impl DiskQuality {
+    pub(crate) fn of_node(self, node: usize) -> Self {
+        match self {
+            Self::OneFaulty if node == 0 => Self::Faulty,
+            Self::OneFaulty => Self::Sound,
+            alike => alike,
+        }
+    }
 }
 
 pub(crate) struct NodeDisk {
@@ -42,7 +55,7 @@ impl NodeDisk {
     pub(crate) fn new(quality: DiskQuality, seed: u64) -> Self {
         Self {
             bytes: MemoryDisk::default(),
-            flash: Arc::new(Flash::new(FLASH_BYTES, QUEUE_BYTES)),
+            flash: Arc::new(Flash::new(FLASH_BYTES, QUEUE_BYTES, seed)),
             quality,
             random: Random::new(seed),
             busy_until_ms: 0,
@@ -55,20 +68,27 @@ impl NodeDisk {
         FlashTier { log: Arc::clone(&self.flash), policy: POLICY }
     }
 
-    /// Lets a millisecond pass. Returns whether a wait for the disk may have ended.
-    pub(crate) fn step(&mut self, store: &Store, now_ms: u64) -> bool {
+    /// Lets a millisecond pass, which is `now` by the node's clock. Returns whether a wait for the disk may have ended.
+    pub(crate) fn step(&mut self, store: &Store, now_ms: u64, now: Timestamp) -> bool {
         if self.quality == DiskQuality::Faulty && now_ms >= self.spell_until_ms {
             self.begin_spell(now_ms);
         }
         let is_tick = now_ms.is_multiple_of(TICK_MS);
         if is_tick {
-            store.flash().unwrap().tick();
+            store.flash().unwrap().tick(now);
         }
         if now_ms < self.busy_until_ms {
             return is_tick;
         }
         self.busy_until_ms = now_ms + self.random.below(self.pause_ms_max) as u64;
         self.bytes.serve_some(&self.flash, 64) || is_tick
+    }
+
+    /// Has the disk answer promptly from now on. What it has lost stays lost, and if it fails, it goes on failing.
+    pub(crate) fn end_delays(&mut self) {
+        self.spell_until_ms = u64::MAX;
+        self.busy_until_ms = 0;
+        self.pause_ms_max = 4;
     }
 
     fn begin_spell(&mut self, now_ms: u64) {
@@ -87,6 +107,13 @@ impl NodeDisk {
 }
 
 impl Up {
+    /// Whether this node could return the value of one of its items by itself at this time.
+    pub(crate) fn can_read(&self, item: &StoredItem<'_>, now_ms: u64) -> bool {
+        item.extent().zip(self.disk.as_ref()).is_none_or(|(extent, disk)| {
+            disk.bytes.is_sound(&disk.flash, extent) && disk.busy_until_ms < now_ms + TICK_MS
+        })
+    }
+
     /// The value that an item of this node was stored with. None for a tombstone, or if it is gone from flash.
     pub(crate) fn value_of(&self, item: &StoredItem<'_>) -> Option<Vec<u8>> {
         if let Some(extent) = item.extent() {

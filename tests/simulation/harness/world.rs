@@ -412,9 +412,9 @@ impl World {
         self.nodes[number].warm_file = Snapshot::default();
         self.nodes[number].generation = now.unix_ms();
         let info = self.info(number, now.unix_ms());
-        let disk = self
-            .disks
-            .map(|quality| NodeDisk::new(quality, layout.seed ^ info.node.0 ^ now.unix_ms()));
+        let disk = self.disks.map(|quality| {
+            NodeDisk::new(quality.of_node(number), layout.seed ^ info.node.0 ^ now.unix_ms())
+        });
         let store = self.empty_store(number, layout, disk.as_ref());
         snapshot.restore_into(&store, layout.seed, now);
         let saved_ring = snapshot.ring().as_ref().map_or(0, Ring::fingerprint);
@@ -775,7 +775,7 @@ impl World {
                 up.controller.handle_timeout().unwrap();
             }
             if is_running
-                && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms))
+                && up.disk.as_mut().is_some_and(|disk| disk.step(&up.parts.store, now_ms, now))
                 && !up.is_standalone()
             {
                 up.controller.finish_events().unwrap();

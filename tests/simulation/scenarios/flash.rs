@@ -96,19 +96,98 @@ fn commands_work_on_values_on_flash_through_any_node() {
     assert_eq!(world.replica_differences(), Vec::<String>::new());
 }
 
+const FAULTS: [fn(&mut NodeDisk); 3] = [
+    |disk| disk.busy_until_ms = u64::MAX,
+    |disk| disk.bytes.fail(Some(ErrorKind::Other)),
+    |disk| disk.bytes.flip_bits(|| Some(9000)),
+];
+
+fn assert_all_hit(world: &mut World, node: usize) {
+    keys().for_each(|key| assert!(get(world, node, &key) == hit(&key), "{key}"));
+}
+
 #[test]
 #[ignore = "full suite"]
-fn another_owner_answers_while_a_disk_hangs_or_fails() {
-    let faults: [fn(&mut NodeDisk); 2] =
-        [|disk| disk.busy_until_ms = u64::MAX, |disk| disk.bytes.fail(Some(ErrorKind::Other))];
-    for fault in faults {
+fn a_bad_disk_costs_no_read_a_miss_or_a_long_wait() {
+    for fault in FAULTS {
         let mut world = on_flash(&PLAN);
         fault(disk(&mut world, 0));
-        let began_ms = world.now_ms();
-        for node in 0..5 {
-            keys().for_each(|key| assert!(get(&mut world, node, &key) == hit(&key), "{key}"));
+        for key in keys() {
+            let began_ms = world.now_ms();
+            assert!(get(&mut world, 0, &key) == hit(&key), "{key}");
+            assert!(world.now_ms() - began_ms < 300, "a proxy's deadline would have passed");
         }
-        assert!(world.now_ms() - began_ms < 8000, "only the first read waits for the disk");
+        (0..5).for_each(|node| assert_all_hit(&mut world, node));
+    }
+}
+
+#[test]
+fn writes_that_need_a_value_get_it_from_another_owner() {
+    let mut world = on_flash(&PLAN);
+    disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
+    let requests = [
+        ("touch KEY 100\r\n", "TOUCHED\r\n"),
+        ("mg KEY T100 v\r\n", "VA 5000\r\nOLD\r\n"),
+        ("ms KEY 0 MA\r\n\r\n", "HD\r\n"),
+        ("ms KEY 1 ME\r\nx\r\n", "NS\r\n"),
+    ];
+    for (key, (request, reply)) in keys().zip(requests.iter().cycle()) {
+        let answer = ask(&mut world, &mut Client::new(1), &request.replace("KEY", &key));
+        assert_eq!(answer.replace(&value(&key), "OLD"), *reply, "{request}");
+    }
+    assert_all_hit(&mut world, 2);
+    assert_eq!(world.replica_differences(), Vec::<String>::new());
+}
+
+#[test]
+fn a_returning_node_drops_an_old_value_although_the_new_one_is_lost() {
+    let mut world = on_flash(&PLAN);
+    for up in world.nodes.iter().flat_map(|node| &node.up) {
+        let flash = up.parts.store.flash().unwrap();
+        flash.set_policy(FlashPolicy { item_age_s: Some(0), ..flash.policy() });
+    }
+    world.stall(1, 6000);
+    advance(&mut world, 1000);
+    for key in keys() {
+        let overwrite = format!("ms {key} 5000\r\n{}\r\n", value("new"));
+        assert_eq!(ask(&mut world, &mut Client::new(0), &overwrite), "HD\r\n");
+    }
+    advance(&mut world, 3000);
+    for node in [0, 2, 3, 4] {
+        disk(&mut world, node).bytes.flip_bits(|| Some(9000));
+    }
+    advance(&mut world, 12_000);
+    keys().for_each(|key| assert!(get(&mut world, 1, &key) != hit(&key), "{key}"));
+}
+
+#[test]
+fn a_touch_reads_no_disk() {
+    let mut world = on_flash(&PLAN);
+    for ttl_s in [100, 50, 200] {
+        for key in keys() {
+            assert_eq!(
+                ask(&mut world, &mut Client::new(0), &format!("mg {key} T{ttl_s}\r\n")),
+                "HD\r\n"
+            );
+        }
+        assert_eq!(world.replica_differences(), Vec::<String>::new());
+    }
+    assert!((0..5).all(|node| disk(&mut world, node).bytes.reads() == 0));
+    assert_all_hit(&mut world, 0);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_is_refilled_with_values_that_nobody_reads() {
+    let mut world = on_flash(&PLAN);
+    disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
+    let first = keys().find(|key| owners(&world, key)[0] == 0).unwrap();
+    assert!(get(&mut world, 0, &first) == hit(&first));
+    advance(&mut world, 10_000);
+    (1..5).for_each(|node| disk(&mut world, node).bytes.fail(Some(ErrorKind::Other)));
+    let owned: Vec<String> = keys().filter(|key| owners(&world, key).contains(&0)).collect();
+    for key in owned {
+        assert!(get(&mut world, 1, &key) == hit(&key), "{key}");
     }
 }
 
@@ -120,7 +199,9 @@ fn a_corrupt_value_is_read_from_another_owner_or_misses() {
     for (number, key) in keys[..50].iter().enumerate() {
         assert!(get(&mut world, number % 5, key) == hit(key), "{key}");
     }
-    (1..5).for_each(|node| disk(&mut world, node).bytes.flip_bits(|| Some(9000)));
+    // That node has been refilled by now.
+    let mut world = on_flash(&PLAN);
+    (0..5).for_each(|node| disk(&mut world, node).bytes.flip_bits(|| Some(9000)));
     for (number, key) in keys[50..].iter().enumerate() {
         let add = format!("mg {key} v\r\nms {key} 1 ME\r\nx\r\n");
         assert_eq!(ask(&mut world, &mut Client::new(number % 5), &add), "EN\r\nHD\r\n");
@@ -162,13 +243,23 @@ fn only_the_requests_that_need_a_hung_disk_wait_for_it() {
 
 #[test]
 #[ignore = "full suite"]
-fn the_other_owners_make_up_for_a_drained_node_whose_disk_fails() {
-    let mut world = on_flash(&PLAN);
-    disk(&mut world, 1).bytes.fail(Some(ErrorKind::Other));
-    world.drain(1);
-    advance(&mut world, 15_000);
-    wait_until_settled(&mut world, 1, "after the drain");
-    keys().for_each(|key| assert!(get(&mut world, 0, &key) == hit(&key), "{key}"));
+fn a_ring_change_beside_a_bad_disk_loses_nothing() {
+    let changes: [fn(&mut World); 3] =
+        [World::add_node, |world| world.drain(1), |world| world.drain(2)];
+    for (fault, change) in
+        FAULTS.into_iter().flat_map(|fault| changes.map(|change| (fault, change)))
+    {
+        let mut world = on_flash(&PLAN);
+        fault(disk(&mut world, 1));
+        change(&mut world);
+        advance(&mut world, 5000);
+        wait_until_settled(&mut world, 1, "after the change");
+        if world.is_up(1) {
+            world.kill(1);
+        }
+        advance(&mut world, 1000);
+        assert_all_hit(&mut world, 0);
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::one_shots::OneShots;
 use super::schedule::{Event, Outage, Schedule, What};
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::disk::DiskQuality;
+use crate::harness::disk::NodeDisk;
 use crate::harness::filler::Filler;
 use crate::harness::run::{Plan, advance, ask, wait_until_settled};
 use crate::harness::world::{Up, World, id};
@@ -73,6 +74,9 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
         world.trace(&format!("{}{}", world.describe(), applications.describe()));
         return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
     }
+    // The audit looks for items that are gone, not for reads that take longer than their deadline.
+    let up = world.nodes.iter_mut().flat_map(|node| &mut node.up);
+    up.flat_map(|up| &mut up.disk).for_each(NodeDisk::end_delays);
     let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
     let was_split = schedule.events.iter().any(is_cut);
     if let Err(why) = recover(&mut world, was_split, ended_ms + RECOVERY_MS) {
@@ -82,7 +86,7 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     applications.seen.audit(&mut world);
     let mut audit = ledger.audit(&mut world);
     let lost = one_shots.audit(&mut world);
-    if was_gentle && !world.conditions.is_full() {
+    if was_gentle && !world.conditions.is_full() && !schedule.has_one_faulty_disk() {
         audit.lost.extend(lost);
     }
     if applications.seen.has_flushed_all() {
@@ -204,6 +208,9 @@ impl<'a> Player<'a> {
             if !self.is_split && now_ms.is_multiple_of(10) {
                 self.ledger.follow_ring(&self.world);
             }
+            if self.schedule.has_one_faulty_disk() && now_ms.is_multiple_of(100) {
+                self.ledger.follow_disk(0, &self.world);
+            }
             self.poll_changes();
             self.ledger.follow_debts(self.is_split, &self.world);
             self.fill_memory();
@@ -253,7 +260,9 @@ impl<'a> Player<'a> {
         let is_short = |event: &&Event| event.for_ms < self.schedule.plan.grace_ms;
         let is_calm = self.is_gentle()
             && self.recent_events.iter().all(|event| is_stall(event) && is_short(event));
-        let may_lose_items = !self.was_gentle || self.world.conditions.is_full();
+        let may_lose_items = !self.was_gentle
+            || self.world.conditions.is_full()
+            || self.schedule.has_one_faulty_disk() && !self.recent_events.is_empty();
         let circumstances =
             Circumstances { was_split: self.was_split, may_lose_items, moves_items: !is_calm };
         self.applications.seen.set_circumstances(circumstances, self.world.now_ms());

@@ -157,11 +157,20 @@ impl Schedule {
         self
     }
 
-    /// Gives the nodes flash. Faulty disks come with tiny memory, and sound ones must not cost an item.
+    /// Whether the first node's disk is a fault that comes on top of each event.
+    pub(super) fn has_one_faulty_disk(&self) -> bool {
+        self.plan.disks == Some(DiskQuality::OneFaulty)
+    }
+
+    /// Gives the nodes flash. All disks are only faulty if memory is tiny, because any item may miss then anyway.
     pub(super) fn with_flash(mut self) -> Self {
-        let is_faulty = self.plan.conditions.is_full() || self.seed.is_multiple_of(2);
-        self.plan.disks = Some(if is_faulty { DiskQuality::Faulty } else { DiskQuality::Sound });
-        self.plan.conditions = if is_faulty { Conditions::Full } else { self.plan.conditions };
+        self.plan.disks = Some(if self.plan.conditions.is_full() {
+            DiskQuality::Faulty
+        } else if self.seed % 4 == 1 {
+            DiskQuality::Sound
+        } else {
+            DiskQuality::OneFaulty
+        });
         self
     }
 }

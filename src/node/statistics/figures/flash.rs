@@ -6,17 +6,15 @@ use ringcached_flash::{DiskFault, FlashStats};
 use ringcached_report::FlashReport;
 use ringcached_store::FlashItemStats;
 
-/// The log has no pages, so `stats` divides it into those of extstore's default size.
-const PAGE_BYTES: u64 = 64 << 20;
-
 const SECONDS_PER_DAY: f64 = 86_400.0;
 
 const READS: Metric =
     Metric::counter("ringcached_flash_reads_total", "Values asked of the flash file, by outcome");
 const VALUES: Metric = Metric::counter(
     "ringcached_flash_values_total",
-    "Values that went to flash, came back to memory, were evicted from flash, or were refused \
-     because the disk was behind",
+    "Values that went to flash, came back to memory, were evicted from flash, were refused \
+     because the disk was behind, were lost by the disk, were refilled from another owner, or were rewritten to free \
+     a page",
 );
 
 pub(super) fn declare(
@@ -33,7 +31,7 @@ pub(super) fn declare(
         ..FlashReport::default()
     };
     reads(log, &node.store.flash, out);
-    pages(log, out);
+    pages(log, &node.store.flash, out);
     values(log, &node.store.flash, out, &mut json);
     disk(log, out);
     json
@@ -55,20 +53,20 @@ fn reads(log: &FlashStats, items: &FlashItemStats, out: &mut Sink<'_, '_>) {
         .metric(READS);
 }
 
-/// There is no compaction, so its counters stay at zero.
-fn pages(log: &FlashStats, out: &mut Sink<'_, '_>) {
-    let pages = log.capacity.div_ceil(PAGE_BYTES);
-    let used = log.used_bytes.div_ceil(PAGE_BYTES);
-    let written = log.written_bytes.div_ceil(PAGE_BYTES);
+fn pages(log: &FlashStats, items: &FlashItemStats, out: &mut Sink<'_, '_>) {
+    out.constants("extstore_memory_pressure 0.00 extstore_compact_lost 0");
+    out.figure(items.rewritten)
+        .stat("extstore_compact_rescues")
+        .labels(&[("event", "rewritten")])
+        .metric(VALUES);
     out.constants(
-        "extstore_memory_pressure 0.00 extstore_compact_lost 0 extstore_compact_rescues 0 \
-         extstore_compact_resc_cold 0 extstore_compact_resc_old 0 extstore_compact_skipped 0",
+        "extstore_compact_resc_cold 0 extstore_compact_resc_old 0 extstore_compact_skipped 0",
     );
-    out.stat("extstore_page_allocs", written);
-    out.stat("extstore_page_evictions", written.saturating_sub(pages));
-    out.constants("extstore_page_reclaims 0");
-    out.stat("extstore_pages_free", pages - used);
-    out.stat("extstore_pages_used", used);
+    out.stat("extstore_page_allocs", log.pages_opened);
+    out.stat("extstore_page_evictions", log.pages_evicted);
+    out.stat("extstore_page_reclaims", log.pages_reclaimed);
+    out.stat("extstore_pages_free", log.pages_free);
+    out.stat("extstore_pages_used", log.pages_used);
 }
 
 fn values(
@@ -90,6 +88,8 @@ fn values(
         .labels(&[("event", "stored")])
         .metric(VALUES);
     out.figure(log.refused).labels(&[("event", "refused")]).metric(VALUES);
+    out.figure(log.lost).labels(&[("event", "lost")]).metric(VALUES);
+    out.figure(items.refilled).labels(&[("event", "refilled")]).metric(VALUES);
     out.figure(items.items)
         .stat("extstore_objects_used")
         .json(&mut json.items)

@@ -23,7 +23,7 @@ pub(crate) enum ControlEvent {
     Linked(Arc<Link>),
     Frame(Arc<Link>, Vec<u8>),
     Unlinked(Arc<Link>),
-    Member(MemberEvent),
+    Member(Box<MemberEvent>),
     /// The process of this generation has ended.
     Ended(NodeGeneration),
     /// A node that cannot be in one cluster with this one.

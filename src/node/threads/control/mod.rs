@@ -752,7 +752,7 @@ fn reporter(inbox: Arc<EventQueue>, node: &NodeParts) -> impl FnMut(GossipReport
         // The closure, and so the task, owns it.
         let _ = &guard;
         match report {
-            GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event)),
+            GossipReport::MembershipChanged(event) => inbox.put(ControlEvent::Member(event.into())),
             GossipReport::DatagramDropped { from, why, .. } => {
                 refusals.reject(IGNORED_GOSSIP, from, &why.to_string(), now());
             }

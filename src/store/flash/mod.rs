@@ -3,27 +3,31 @@
 //! Memory stays the only authority: an item whose value is on flash keeps its key, version and metadata in a
 //! stub, and its digest doesn't change. Whoever needs the value [loads](StoreFlash::load) it outside all
 //! locks, and then looks at the item again. If the item has changed meanwhile, the load no longer matches.
+//!
+//! So a disk can lose a value, but not an item. If another node has a copy, the stub stays, and a load that has failed can
+//! be [given](FlashLoad::supply) the value from there.
 
+pub(crate) mod cleaner;
+
+use crate::index::PREFETCH_MAX;
+use crate::log::queue_id::QueueId;
+use crate::log::{LiveRecord, RecordLog};
 use crate::namespaces::RetentionChange;
 use crate::replica::merge::MergeOutcome;
-use crate::state::{Store, lock};
+use crate::state::Store;
 use crate::stripe::{StoreRequest, WriteOrigin};
 use crate::values::found::StoredItem;
 use crate::values::large::SharedValue;
 use crate::values::pool::Pool;
-use ringcached_flash::{DiskBacklog, Extent, Flash, FlashReadError, PendingRead, WritePace};
-use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp, Version};
+use ringcached_flash::{
+    DiskBacklog, DiskPriority, Extent, Flash, FlashReadError, PageValue, PendingRead,
+};
+use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
 use std::cell::OnceCell;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-/// Stubs that are dropped under one lock, and how often that is repeated in one tick. Together they keep up
-/// with a million values a second in a single stripe.
-const DROPPED_PER_STEP: usize = 1000;
-const DROP_STEPS_MAX: usize = 100;
 
 /// The flash of a store.
 #[derive(Clone, Debug)]
@@ -75,7 +79,8 @@ pub struct FlashLoad {
     hash: KeyHash,
     read: PendingRead,
     pool: Arc<Pool>,
-    outcome: OnceCell<Result<SharedValue, FlashReadError>>,
+    from_disk: OnceCell<Result<SharedValue, FlashReadError>>,
+    supplied: OnceCell<SharedValue>,
 }
 
 /// Keeps the value of a key in memory, if it has one, until this is dropped.
@@ -119,7 +124,7 @@ impl<'a> StoreFlash<'a> {
     #[inline]
     pub fn backlog(
         self,
-        pace: WritePace,
+        pace: DiskPriority,
         value_len: impl FnOnce() -> usize,
     ) -> Option<DiskBacklog> {
         let backlog = self.log.backlog(pace)?;
@@ -131,15 +136,22 @@ impl<'a> StoreFlash<'a> {
     #[must_use]
     pub fn load(
         self,
-        key: HashedKey<'_>,
+        hash: KeyHash,
         item: &StoredItem<'_>,
+        priority: DiskPriority,
         worker: usize,
     ) -> Option<FlashLoad> {
         let extent = item.extent()?;
         let pool = self.store.shared.pool_of(worker);
-        let seed = checksum_seed(key.key, item.record.version());
-        let read = self.log.read(extent, seed, || pool.take(extent.len))?;
-        Some(FlashLoad { hash: key.hash, read, pool: Arc::clone(pool), outcome: OnceCell::new() })
+        let read = self.log.read(extent, priority, || pool.take(extent.len))?;
+        let pool = Arc::clone(pool);
+        Some(FlashLoad { hash, read, pool, from_disk: OnceCell::new(), supplied: OnceCell::new() })
+    }
+
+    /// Whether the value of an item is neither in memory nor on flash.
+    #[must_use]
+    pub fn has_lost(self, item: &StoredItem<'_>) -> bool {
+        item.extent().is_some_and(|extent| !self.log.has(extent))
     }
 
     /// Prepares for a write that needs the present value of its key. If that is on flash, the `load` brings
@@ -165,6 +177,17 @@ impl<'a> StoreFlash<'a> {
             .write(load.hash, now, |stripe| stripe.count_flash_read(&self.store.shared, load, now));
     }
 
+    /// Brings a loaded value back to memory, unless its item has been written since.
+    pub fn promote(self, load: &FlashLoad, now: Timestamp) {
+        self.store.write(load.hash, now, |stripe| stripe.promote(&self.store.shared, load, now));
+    }
+
+    /// Writes a loaded value to another place on flash, unless its item has been written since. Returns whether it has.
+    pub fn rewrite(self, load: &FlashLoad, now: Timestamp) -> bool {
+        let shared = &self.store.shared;
+        self.store.write(load.hash, now, |stripe| stripe.rewrite_value(shared, load, now)).is_some()
+    }
+
     /// Evicts the item whose value could not be loaded, unless it has been written since.
     pub fn evict(self, load: &FlashLoad) {
         self.store.stripe(load.hash).evict_loaded(&self.store.shared, load);
@@ -179,8 +202,8 @@ impl<'a> StoreFlash<'a> {
         item: &ReplicatedItem<'_>,
         extent: Extent,
     ) -> MergeOutcome {
-        let Self { store, log } = self;
-        if !log.has(extent) || Store::item_bytes(key.key, extent.len) > store.item_bytes_max {
+        let Self { store, .. } = self;
+        if Store::item_bytes(key.key, extent.len) > store.item_bytes_max {
             return MergeOutcome::NoRoom;
         }
         let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Copy };
@@ -189,15 +212,39 @@ impl<'a> StoreFlash<'a> {
         })
     }
 
-    /// Lets a [tick](Flash::tick) pass, and evicts the items whose values have been overwritten.
-    pub fn tick(self) {
+    /// Lets a [tick](Flash::tick) pass: evicts the items whose values are gone for good, and frees pages.
+    pub fn tick(self, now: Timestamp) {
         self.log.tick();
-        let step =
-            |stripe| lock(stripe).log_mut().drop_overwritten(&self.store.shared, DROPPED_PER_STEP);
-        let mut stripes: Vec<_> = self.store.stripes.iter().collect();
-        for _ in 0..DROP_STEPS_MAX {
-            stripes.retain(|&stripe| step(stripe));
+        self.store.cleaner.locked().tick(self, now);
+        let shared = &self.store.shared;
+        let gone = self.log.take_gone();
+        for values in gone.overwritten.chunks(PREFETCH_MAX) {
+            self.prefetch(values);
+            for &value in values {
+                self.with_stub(value, |log, live, queue| log.evict(shared, live, queue));
+            }
         }
+        for value in gone.lost {
+            self.with_stub(value, |log, live, queue| {
+                if !log.retention().is_replicated(queue.group) {
+                    log.evict(shared, live, queue);
+                }
+            });
+        }
+    }
+
+    /// Calls `visit` with the stub of a value, under the lock of its stripe. Returns none if there is none any more.
+    pub(crate) fn with_stub<R>(
+        self,
+        value: PageValue,
+        visit: impl FnOnce(&mut RecordLog, LiveRecord<'_>, QueueId) -> R,
+    ) -> Option<R> {
+        let shared = &self.store.shared;
+        let mut stripe = self.store.stripe(KeyHash(value.tag));
+        let place = shared.index.place(KeyHash(value.tag))?;
+        let segment = shared.arena.segment(place.segment)?.share();
+        let live = LiveRecord::at(shared, place.segment, &segment, place.word)?;
+        live.record.extent()?.is_of(value).then(|| visit(stripe.log_mut(), live, segment.queue()))
     }
 }
 
@@ -215,14 +262,42 @@ impl FlashLoad {
         self.read.extent()
     }
 
-    /// Whether the load has ended. If not, `waker` is woken when it does.
+    /// Whether the load has ended. If not, `waker` is woken when it does, or [stalls](Self::is_stalled).
     pub fn is_over(&self, waker: &Waker) -> bool {
-        if self.outcome.get().is_none()
+        if self.from_disk.get().is_none()
             && let Poll::Ready(read) = self.read.poll(waker)
         {
-            self.outcome.get_or_init(|| read.map(|bytes| SharedValue::new(bytes, &self.pool)));
+            self.from_disk.get_or_init(|| read.map(|bytes| SharedValue::new(bytes, &self.pool)));
         }
-        self.outcome.get().is_some()
+        self.outcome().is_some()
+    }
+
+    /// Whether the disk has stopped answering while the load was under way.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.read.is_stalled()
+    }
+
+    /// Ends the load with a value from elsewhere, which has to be that of the item for which it was begun.
+    ///
+    /// # Panics
+    /// If the value has another length.
+    pub fn supply(&self, value: &[u8]) {
+        let mut buffer = self.pool.take(self.extent().len);
+        buffer.copy_from_slice(value);
+        self.supplied.get_or_init(|| SharedValue::new(buffer, &self.pool));
+    }
+
+    /// Whether it has been supplied with a value that the disk has failed to return.
+    #[must_use]
+    pub fn has_made_up_for_disk(&self) -> bool {
+        self.supplied.get().is_some() && matches!(self.from_disk.get(), Some(Err(_)))
+    }
+
+    /// Whether it is [over](Self::is_over), and has succeeded.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        matches!(self.outcome(), Some(Ok(_)))
     }
 
     /// Why the load has failed, if it is [over](Self::is_over) and has.
@@ -239,7 +314,8 @@ impl FlashLoad {
     }
 
     pub(crate) fn outcome(&self) -> Option<Result<&SharedValue, FlashReadError>> {
-        self.outcome.get().map(|outcome| outcome.as_ref().map_err(|&error| error))
+        let from_disk = || Some(self.from_disk.get()?.as_ref().map_err(|&error| error));
+        self.supplied.get().map(Ok).or_else(from_disk)
     }
 }
 
@@ -247,10 +323,4 @@ impl Drop for PinnedValue<'_> {
     fn drop(&mut self) {
         self.store.stripe(self.hash).log_mut().unpin(self.hash);
     }
-}
-
-/// Ties the bytes on flash to one write of one key. The key's hash would not do, because a node without a
-/// cluster changes its seed with each start.
-pub(crate) fn checksum_seed(key: Key<'_>, version: Version) -> u64 {
-    xxh3_64_with_seed(key.bytes(), version.0)
 }

@@ -1,0 +1,572 @@
+//! Knows which values are on which page of the file, and chooses the page that is reused next.
+//!
+//! Values are appended to one of several **streams**, by how long they have to live. A stream has positions of its own,
+//! which only grow, and is cut into pages. Each page is wherever the file had room when the stream reached it. So a
+//! position is never used twice, and a value may span pages that are far apart in the file.
+//!
+//! A single circular log would be simpler, but it overwrites the oldest values however much of the file is dead.
+//! Suppose that half of all bytes expire within seconds: the others then get half of the file. Here, the short-lived
+//! values share pages, which empty by themselves. Where live and dead values are mixed, the live ones can be rewritten,
+//! which costs wear and so has a budget.
+//!
+//! Nothing in here does I/O or reads a clock.
+
+use crate::disk::BLOCK_BYTES;
+use crate::{Extent, FlashStats};
+use std::collections::BTreeMap;
+use std::mem;
+use std::ops::Range;
+
+/// A value goes to the first stream whose limit is above the seconds that it has left. Each limit is 16 times the last.
+const LIFETIMES_S: [u64; 5] = [16, 256, 4096, 65_536, u64::MAX];
+
+/// Values that are old when they are written have streams of their own, so that a page's values have about one age.
+pub(crate) const STREAMS: usize = 2 * LIFETIMES_S.len();
+
+/// The bits of a position above these are its stream. No disk takes 2^58 bytes in its life.
+const STREAM_SHIFT: u32 = 58;
+
+/// A file has at least this many pages, so that the unfinished page of each stream is a small part of it.
+const PAGES_WANTED: u64 = 256;
+const PAGE_BYTES_MIN: u64 = 16 * BLOCK_BYTES as u64;
+const PAGE_BYTES_USUAL: u64 = 16 << 20;
+
+/// Every choice of a page looks at all of them, so a file of more than a terabyte gets larger ones.
+const PAGES_MAX: u64 = 1 << 16;
+
+/// This part of the pages (1 / 32) is kept free, up to a limit, so that there is time to rescue values from the next.
+const RESERVE_PART: usize = 32;
+const RESERVE_PAGES_MAX: usize = 32;
+
+/// For this many new bytes, one may be rewritten. So reusing space adds at most half to the wear.
+const NEW_BYTES_PER_REWRITTEN: i64 = 2;
+
+/// A page is compacted if at most this many eighths of it are live.
+const COMPACTED_EIGHTHS_MAX: u64 = 5;
+
+/// The oldest pages (1 / 16) are not compacted. Their values would be evicted soon after they were rewritten.
+const DOOMED_PART: usize = 16;
+
+/// Marks the entry of a value that is gone.
+const DEAD: u32 = 1 << 31;
+
+/// What decides where a value is written, and how long it stays. All times are in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ValueLabel {
+    /// By this number, the caller finds whatever refers to the value.
+    pub tag: u64,
+    /// When it was last written or read by a client.
+    pub used_ms: u64,
+    /// When it expires.
+    pub expires_ms: u64,
+}
+
+/// Why a value is written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueOrigin {
+    /// It has to leave the memory.
+    Memory,
+    /// Another node has sent it, and it may have any age.
+    Transfer,
+    /// Its page is about to be reused.
+    Rewrite,
+}
+
+/// A value that has bytes on some page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PageValue {
+    /// That of its [label](ValueLabel::tag).
+    pub tag: u64,
+    /// A position within its extent.
+    pub position: u64,
+}
+
+/// A page that needs the attention of whoever keeps the extents.
+#[derive(Debug)]
+pub struct PageJob {
+    /// Names the page when the job [ends](crate::Flash::end_job).
+    pub page: u64,
+    /// What to do with its values.
+    pub task: PageTask,
+    /// Its values, in the order of the file.
+    pub values: Vec<PageValue>,
+}
+
+/// What to do with the values of a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageTask {
+    /// Remove those that have expired. That should be all, but a `touch` may have prolonged some, and then the page stays.
+    Expire,
+    /// Rewrite all of them, because most of the page is dead.
+    Compact,
+    /// Evict them, except for those that were used after this time.
+    Evict {
+        /// Half of the pages are older than that.
+        keep_after_ms: u64,
+    },
+    /// Read them, because a value nearby was corrupt. The page stays.
+    Check,
+}
+
+/// A point in the life of the pages. It tells the values that were written before it from later ones.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StreamHeads([u64; STREAMS]);
+
+impl StreamHeads {
+    /// Whether a value was appended before this point.
+    #[must_use]
+    pub fn follow(&self, extent: Extent) -> bool {
+        self.0.get(stream_of(extent.position)).is_some_and(|&head| extent.position < head)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PageTable {
+    page_bytes: u64,
+    /// In the order of the file.
+    pages: Vec<Option<Page>>,
+    free: Vec<usize>,
+    /// The place of each page in the file, by its first position.
+    places: BTreeMap<u64, usize>,
+    heads: StreamHeads,
+    /// The bytes that may be rewritten now.
+    budget_bytes: i64,
+    /// The pages for which a job has been handed out, other than a check.
+    being_freed: usize,
+    unchecked: Vec<usize>,
+    /// The values of pages that had to be reused before anyone had looked at them.
+    overwritten: Vec<PageValue>,
+    opened: u64,
+    evicted: u64,
+    reclaimed: u64,
+}
+
+#[derive(Debug)]
+struct Page {
+    start: u64,
+    state: PageState,
+    /// Those of values that are gone stay until they are half of all.
+    entries: Vec<PageEntry>,
+    dead_entries: usize,
+    /// Only a restart adds entries out of order.
+    is_sorted: bool,
+    live_bytes: u64,
+    /// The mean over all bytes that were written to it.
+    used_ms: f64,
+    written_bytes: u64,
+    /// When its last value expires. A `touch` doesn't change this, so it is only an estimate.
+    expires_ms: u64,
+    /// Its number among all pages that were ever opened.
+    serial: u64,
+    checked_at_tick: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PageState {
+    /// Some of it has yet to be written.
+    Open,
+    Full,
+    /// Its compaction has failed, so it stays until it is the oldest.
+    Unreadable,
+    BeingFreed,
+}
+
+/// There is one for each value in the file, so it has no padding.
+#[derive(Clone, Copy, Debug)]
+#[repr(C, packed(4))]
+struct PageEntry {
+    offset: u32,
+    tag: u64,
+}
+
+#[inline]
+pub(crate) fn stream_of(position: u64) -> usize {
+    (position >> STREAM_SHIFT) as usize
+}
+
+/// The first position of a stream.
+pub(crate) const fn stream_start(stream: usize) -> u64 {
+    (stream as u64) << STREAM_SHIFT
+}
+
+impl PageTable {
+    pub(crate) fn new(file_bytes: u64) -> Self {
+        let usual = (file_bytes / PAGES_WANTED).clamp(PAGE_BYTES_MIN, PAGE_BYTES_USUAL);
+        let page_bytes = (1 << usual.ilog2()).max((file_bytes / PAGES_MAX).next_power_of_two());
+        Self::with_pages(page_bytes, (file_bytes / page_bytes) as usize)
+    }
+
+    fn with_pages(page_bytes: u64, count: usize) -> Self {
+        Self {
+            page_bytes,
+            pages: (0..count).map(|_| None).collect(),
+            free: (0..count).rev().collect(),
+            places: BTreeMap::new(),
+            heads: StreamHeads(std::array::from_fn(stream_start)),
+            budget_bytes: 0,
+            being_freed: 0,
+            unchecked: Vec::new(),
+            overwritten: Vec::new(),
+            opened: 0,
+            evicted: 0,
+            reclaimed: 0,
+        }
+    }
+
+    pub(crate) fn page_bytes(&self) -> u64 {
+        self.page_bytes
+    }
+
+    pub(crate) fn capacity(&self) -> u64 {
+        self.pages.len() as u64 * self.page_bytes
+    }
+
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.places.len() as u64 * self.page_bytes
+    }
+
+    pub(crate) fn heads(&self) -> StreamHeads {
+        self.heads
+    }
+
+    /// Where a position is in the file, unless its page has been reused.
+    pub(crate) fn offset_of(&self, position: u64) -> Option<u64> {
+        let within = position % self.page_bytes;
+        Some(*self.places.get(&(position - within))? as u64 * self.page_bytes + within)
+    }
+
+    /// Finds room for a value. If no page is free, the oldest is overwritten.
+    pub(crate) fn allocate(
+        &mut self,
+        len: usize,
+        label: ValueLabel,
+        origin: ValueOrigin,
+        now_ms: u64,
+    ) -> Option<Extent> {
+        let left_s = label.expires_ms.saturating_sub(now_ms) / 1000;
+        let lifetime = LIFETIMES_S.iter().position(|&limit_s| left_s < limit_s)?;
+        let stream = 2 * lifetime + usize::from(origin != ValueOrigin::Memory);
+        let extent = Extent { position: self.heads.0[stream], len };
+        let is_new = |part: &Range<u64>| part.start.is_multiple_of(self.page_bytes);
+        let new_pages: Vec<_> = self.parts(extent).filter(is_new).collect();
+        while self.free.len() < new_pages.len() {
+            self.overwrite_page()?;
+        }
+        for part in new_pages {
+            let place = self.free.pop()?;
+            self.open_page(place, part.start, PageState::Open);
+        }
+        self.heads.0[stream] = extent.end();
+        self.add_entries(extent, label);
+        let bytes = len as i64;
+        let earned =
+            if origin == ValueOrigin::Rewrite { -bytes } else { bytes / NEW_BYTES_PER_REWRITTEN };
+        self.budget_bytes = (self.budget_bytes + earned).min(self.capacity() as i64 / 8);
+        Some(extent)
+    }
+
+    fn open_page(&mut self, place: usize, start: u64, state: PageState) {
+        self.opened += 1;
+        self.places.insert(start, place);
+        self.pages[place] = Some(Page {
+            start,
+            state,
+            entries: Vec::new(),
+            dead_entries: 0,
+            is_sorted: true,
+            live_bytes: 0,
+            used_ms: 0.0,
+            written_bytes: 0,
+            expires_ms: 0,
+            serial: self.opened,
+            checked_at_tick: None,
+        });
+    }
+
+    fn overwrite_page(&mut self) -> Option<()> {
+        let page = self.closed_pages().min_by_key(|page| (page.live_bytes > 0, page.age()))?;
+        let start = page.start;
+        let values = self.values_on(start, 0, usize::MAX);
+        *(if values.is_empty() { &mut self.reclaimed } else { &mut self.evicted }) += 1;
+        self.overwritten.extend(values);
+        self.free_page(start);
+        Some(())
+    }
+
+    fn free_page(&mut self, start: u64) {
+        if let Some(place) = self.places.remove(&start) {
+            self.pages[place] = None;
+            self.free.push(place);
+        }
+    }
+
+    pub(crate) fn take_overwritten(&mut self) -> Vec<PageValue> {
+        mem::take(&mut self.overwritten)
+    }
+
+    pub(crate) fn has_no_overwritten(&self) -> bool {
+        self.overwritten.is_empty()
+    }
+
+    /// The part of an extent on each page.
+    fn parts(&self, extent: Extent) -> impl Iterator<Item = Range<u64>> + use<> {
+        let page_bytes = self.page_bytes;
+        let first = extent.position - extent.position % page_bytes;
+        (first..extent.end())
+            .step_by(page_bytes as usize)
+            .map(move |start| start.max(extent.position)..extent.end().min(start + page_bytes))
+    }
+
+    fn page_at(&mut self, position: u64) -> Option<&mut Page> {
+        let place = *self.places.get(&(position - position % self.page_bytes))?;
+        self.pages[place].as_mut()
+    }
+
+    fn add_entries(&mut self, extent: Extent, label: ValueLabel) {
+        for part in self.parts(extent) {
+            if let Some(page) = self.page_at(part.start) {
+                page.add(part, label);
+            }
+        }
+    }
+
+    /// Whether all of a value is still there.
+    pub(crate) fn has(&mut self, extent: Extent) -> bool {
+        self.parts(extent)
+            .all(|part| self.page_at(part.start).and_then(|page| page.find(part.start)).is_some())
+    }
+
+    /// Marks a value as dead. Returns its tag, unless it was gone already.
+    pub(crate) fn release(&mut self, extent: Extent) -> Option<u64> {
+        self.parts(extent).filter_map(|part| self.page_at(part.start)?.remove(part)).last()
+    }
+
+    /// Records that a stream is on the disk from one position up to another.
+    pub(crate) fn mark_written(&mut self, range: Range<u64>) {
+        if range.end.is_multiple_of(self.page_bytes)
+            && let Some(page) = self.page_at(range.start)
+        {
+            page.state = PageState::Full;
+            page.entries.shrink_to_fit();
+        }
+    }
+
+    /// Has the pages around a corrupt value checked, unless they have been since this tick. Damage is rarely limited to
+    /// one value, and each check that finds more leads to the next.
+    pub(crate) fn suspect(&mut self, position: u64, since_tick: u64, tick: u64) {
+        let Some(offset) = self.offset_of(position) else { return };
+        let place = (offset / self.page_bytes) as usize;
+        for place in place.saturating_sub(1)..=place + 1 {
+            if let Some(Some(page)) = self.pages.get_mut(place)
+                && page.checked_at_tick.is_none_or(|at| at < since_tick)
+            {
+                page.checked_at_tick = Some(tick);
+                self.unchecked.push(place);
+            }
+        }
+    }
+
+    fn closed_pages(&self) -> impl Iterator<Item = &Page> + Clone {
+        let is_closed =
+            |page: &&Page| matches!(page.state, PageState::Full | PageState::Unreadable);
+        self.pages.iter().flatten().filter(is_closed)
+    }
+
+    /// Whether another value may be rewritten, which would otherwise be evicted.
+    pub(crate) fn may_rescue(&self) -> bool {
+        self.budget_bytes > 0
+    }
+
+    /// The next job, if any is due. Unless the disk `has_time`, only jobs that need no I/O are.
+    pub(crate) fn next_job(&mut self, now_ms: u64, has_time: bool) -> Option<PageJob> {
+        let reserve = (self.pages.len() / RESERVE_PART).clamp(1, RESERVE_PAGES_MAX);
+        let (page, task) = if self.free.len() + self.being_freed < reserve {
+            let (start, task) = self.choose_victim(now_ms, has_time)?;
+            self.page_at(start)?.state = PageState::BeingFreed;
+            self.being_freed += 1;
+            (start, task)
+        } else {
+            let place = self.unchecked.pop_if(|_| has_time)?;
+            (self.pages[place].as_ref()?.start, PageTask::Check)
+        };
+        Some(PageJob { page, task, values: self.values_on(page, 0, usize::MAX) })
+    }
+
+    fn choose_victim(&self, now_ms: u64, has_time: bool) -> Option<(u64, PageTask)> {
+        let pages = self.closed_pages();
+        if let Some(dead) = pages.clone().find(|page| page.useful_bytes(now_ms) == 0) {
+            return Some((dead.start, PageTask::Expire));
+        }
+        let oldest = pages.clone().min_by_key(|page| page.age())?;
+        let mut ages: Vec<_> = pages.clone().map(Page::age).collect();
+        let count = ages.len();
+        let (keep_after_ms, _) = *ages.select_nth_unstable(count / 2).1;
+        let doomed = *ages.select_nth_unstable(count / DOOMED_PART).1;
+        // Half a page of the budget is left for values that are still being read. They earn more hits.
+        let affordable = self.budget_bytes - self.page_bytes as i64 / 2;
+        let is_worth_it = |page: &&Page| {
+            has_time
+                && page.state == PageState::Full
+                && page.age() > doomed
+                && page.live_bytes <= self.page_bytes / 8 * COMPACTED_EIGHTHS_MAX
+                && page.live_bytes as i64 <= affordable
+        };
+        Some(match pages.filter(is_worth_it).min_by_key(|page| page.live_bytes) {
+            Some(sparse) => (sparse.start, PageTask::Compact),
+            None => (oldest.start, PageTask::Evict { keep_after_ms }),
+        })
+    }
+
+    /// Frees the page of a job, unless values are left on it.
+    pub(crate) fn end_job(&mut self, start: u64, task: PageTask) {
+        if task == PageTask::Check {
+            return;
+        }
+        let Some(page) = self.page_at(start) else { return };
+        if page.live_bytes > 0 && task == PageTask::Compact {
+            page.state = PageState::Unreadable;
+        } else if page.live_bytes > 0 && task == PageTask::Expire {
+            page.state = PageState::Full;
+            page.expires_ms = u64::MAX;
+        } else {
+            let left = self.values_on(start, 0, usize::MAX);
+            self.overwritten.extend(left);
+            self.free_page(start);
+            let is_evicted = matches!(task, PageTask::Evict { .. });
+            *(if is_evicted { &mut self.evicted } else { &mut self.reclaimed }) += 1;
+        }
+        self.being_freed -= 1;
+    }
+
+    /// The first position of each page, those with the oldest values first.
+    pub(crate) fn pages_by_age(&self) -> Vec<u64> {
+        let mut pages: Vec<_> = self.pages.iter().flatten().collect();
+        pages.sort_unstable_by_key(|page| page.age());
+        pages.iter().map(|page| page.start).collect()
+    }
+
+    /// Up to `count` values of the page that begins at `start`, from an offset on.
+    pub(crate) fn values_on(&mut self, start: u64, offset: u32, count: usize) -> Vec<PageValue> {
+        let Some(page) = self.page_at(start) else { return Vec::new() };
+        let first = page.first_from(offset);
+        let live = page.entries[first..].iter().filter(|entry| entry.offset & DEAD == 0);
+        let value =
+            |&PageEntry { offset, tag }| PageValue { tag, position: start + u64::from(offset) };
+        live.take(count).map(value).collect()
+    }
+
+    /// The head of each stream, and then the first position of each page in the order of the file.
+    pub(crate) fn save(&self) -> impl Iterator<Item = u64> {
+        let starts =
+            self.pages.iter().map(|page| page.as_ref().map_or(u64::MAX, |page| page.start));
+        self.heads.0.into_iter().chain(starts)
+    }
+
+    /// The table that [was saved](Self::save), without any values. Each stream goes on with a new page, so that no
+    /// block is written twice. Returns none if the words are invalid, or those of a file with another size.
+    pub(crate) fn resumed(&self, saved: &[u64]) -> Option<Self> {
+        let mut table = Self::with_pages(self.page_bytes, self.pages.len());
+        let (heads, starts) = saved.split_first_chunk::<STREAMS>()?;
+        // A stream may go on for as long as it has lasted.
+        let is_valid = |(stream, head): (usize, &u64)| {
+            (stream_start(stream)..stream_start(stream) + stream_start(1) / 2).contains(head)
+        };
+        if starts.len() != table.pages.len() || !heads.iter().enumerate().all(is_valid) {
+            return None;
+        }
+        table.heads = StreamHeads(heads.map(|head| head.next_multiple_of(self.page_bytes)));
+        for (place, &start) in starts.iter().enumerate().filter(|&(_, &start)| start != u64::MAX) {
+            if !start.is_multiple_of(self.page_bytes)
+                || !table.heads.follow(Extent { position: start, len: 0 })
+                || table.places.contains_key(&start)
+            {
+                return None;
+            }
+            table.open_page(place, start, PageState::Full);
+        }
+        table.free.retain(|&place| table.pages[place].is_none());
+        Some(table)
+    }
+
+    /// Records a value of an earlier process. Returns false if its pages are gone.
+    pub(crate) fn restore(&mut self, extent: Extent, label: ValueLabel) -> bool {
+        let is_there = self
+            .parts(extent)
+            .all(|part| self.page_at(part.start).is_some_and(|page| page.state == PageState::Full));
+        if is_there {
+            self.add_entries(extent, label);
+        }
+        is_there
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let entries: usize = self.pages.iter().flatten().map(|page| page.entries.capacity()).sum();
+        entries * size_of::<PageEntry>() + self.pages.len() * size_of::<Page>()
+    }
+
+    pub(crate) fn add_to(&self, totals: &mut FlashStats) {
+        totals.capacity = self.capacity();
+        totals.used_bytes = self.used_bytes();
+        totals.pages_used = self.places.len() as u64;
+        totals.pages_free = self.free.len() as u64;
+        totals.pages_opened = self.opened;
+        totals.pages_evicted = self.evicted;
+        totals.pages_reclaimed = self.reclaimed;
+    }
+}
+
+impl Page {
+    /// The least is that of the page whose values have gone unused for longest.
+    fn age(&self) -> (u64, u64) {
+        (self.used_ms as u64, self.serial)
+    }
+
+    fn useful_bytes(&self, now_ms: u64) -> u64 {
+        if now_ms < self.expires_ms { self.live_bytes } else { 0 }
+    }
+
+    fn add(&mut self, part: Range<u64>, label: ValueLabel) {
+        let offset = (part.start - self.start) as u32;
+        let bytes = part.end - part.start;
+        self.is_sorted &= self.entries.last().is_none_or(|last| last.offset & !DEAD < offset);
+        // Doubling would waste too much after a restart, when all pages grow at once.
+        if self.entries.len() == self.entries.capacity() {
+            self.entries.reserve_exact(4 + self.entries.len() / 8);
+        }
+        self.entries.push(PageEntry { offset, tag: label.tag });
+        self.live_bytes += bytes;
+        self.written_bytes += bytes;
+        self.used_ms +=
+            (label.used_ms as f64 - self.used_ms) * (bytes as f64 / self.written_bytes as f64);
+        self.expires_ms = self.expires_ms.max(label.expires_ms);
+    }
+
+    /// The number of entries before an offset.
+    fn first_from(&mut self, offset: u32) -> usize {
+        if !mem::replace(&mut self.is_sorted, true) {
+            self.entries.sort_by_key(|entry| entry.offset & !DEAD);
+        }
+        self.entries.partition_point(|entry| entry.offset & !DEAD < offset)
+    }
+
+    /// The entry of the value that begins at a position, or goes on there from the page before.
+    fn find(&mut self, position: u64) -> Option<&mut PageEntry> {
+        let offset = (position - self.start) as u32;
+        let at = self.first_from(offset);
+        self.entries.get_mut(at).filter(|entry| entry.offset == offset)
+    }
+
+    fn remove(&mut self, part: Range<u64>) -> Option<u64> {
+        let entry = self.find(part.start)?;
+        entry.offset |= DEAD;
+        let tag = entry.tag;
+        self.live_bytes = self.live_bytes.saturating_sub(part.end - part.start);
+        self.dead_entries += 1;
+        if 2 * self.dead_entries > self.entries.len() {
+            self.entries.retain(|entry| entry.offset & DEAD == 0);
+            self.entries.shrink_to_fit();
+            self.dead_entries = 0;
+        }
+        Some(tag)
+    }
+}

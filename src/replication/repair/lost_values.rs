@@ -1,0 +1,116 @@
+//! Refills this node's flash with the values that its disk has lost, from the other owners.
+//!
+//! Requests don't wait for that, because they [fetch](crate::worker::value_load) what they need by themselves. But until it is
+//! done, those items have a copy less than they should. No slot sync would notice, because this node still has their versions.
+
+use super::transfer::NextStep;
+use crate::worker::Worker;
+use crate::worker::value_load::{LoadFailure, ValueLoad};
+use ringcached_protocol::item::Timestamp;
+use ringcached_ring::KeyHash;
+use ringcached_store::{DiskPriority, FullWalk, StoreFlash};
+use std::collections::VecDeque;
+use std::task::Waker;
+use std::time::Duration;
+
+/// How often a node with flash looks for new losses, or whether its disk has time again.
+const CHECK_PERIOD: Duration = Duration::from_millis(100);
+const IDLE_CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// The most values that are fetched at a time. The other owners read them like those of clients.
+const LOADS_MAX: usize = 8;
+
+/// A round looks at every item, so the pause after it is at least as long as the round, and at least this long.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+/// Belongs to the transfer thread.
+#[derive(Debug, Default)]
+pub(super) struct LostValues {
+    round: Option<RefillRound>,
+    /// The losses of the disk that a round has dealt with.
+    losses_refilled: u64,
+    paused_until: Timestamp,
+}
+
+#[derive(Debug)]
+struct RefillRound {
+    began: Timestamp,
+    /// The losses of the disk when it began. None once a value has been left for the next round.
+    losses: Option<u64>,
+    /// None once it has covered the whole memory.
+    walk: Option<FullWalk>,
+    found: Vec<KeyHash>,
+    loads: VecDeque<ValueLoad>,
+}
+
+impl LostValues {
+    pub(super) fn step(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> NextStep {
+        let Some(flash) = worker.store().flash() else { return NextStep::WhenWoken };
+        let losses = flash.log().losses();
+        if self.round.is_none() && losses != self.losses_refilled && now >= self.paused_until {
+            self.round = Some(RefillRound {
+                began: now,
+                losses: Some(losses),
+                walk: Some(FullWalk::default()),
+                found: Vec::new(),
+                loads: VecDeque::new(),
+            });
+        }
+        let Some(round) = &mut self.round else { return NextStep::After(IDLE_CHECK_PERIOD) };
+        round.step(worker, flash, now, waker).unwrap_or_else(|| {
+            if let Some(RefillRound { began, losses, .. }) = self.round.take() {
+                self.losses_refilled = losses.unwrap_or(self.losses_refilled);
+                self.paused_until = now + now.since(began).max(PAUSE_MIN);
+            }
+            NextStep::After(IDLE_CHECK_PERIOD)
+        })
+    }
+}
+
+impl RefillRound {
+    /// Returns none when the round is over.
+    fn step(
+        &mut self,
+        worker: &Worker,
+        flash: StoreFlash<'_>,
+        now: Timestamp,
+        waker: &Waker,
+    ) -> Option<NextStep> {
+        let over = ValueLoad::count_over(self.loads.iter(), worker, waker);
+        for load in self.loads.drain(..over) {
+            if load.failure() != Some(LoadFailure::Lost) && !flash.rewrite(load.loaded(), now) {
+                self.losses = None;
+            }
+        }
+        if self.loads.len() >= LOADS_MAX || !flash.log().has_time_to_spare() {
+            return Some(NextStep::After(CHECK_PERIOD));
+        }
+        let replica = worker.store().replica();
+        if self.found.is_empty() {
+            let Some(walk) = &mut self.walk else {
+                return (!self.loads.is_empty()).then_some(NextStep::After(CHECK_PERIOD));
+            };
+            let found = &mut self.found;
+            if !replica
+                .list(walk, now, |hash, _, item| found.extend(flash.has_lost(item).then_some(hash)))
+            {
+                self.walk = None;
+            }
+        }
+        while self.loads.len() < LOADS_MAX
+            && let Some(hash) = self.found.pop()
+        {
+            let load = replica.find(hash, now, |_, item| {
+                flash
+                    .has_lost(item)
+                    .then(|| ValueLoad::begin(worker, hash, item, DiskPriority::Background))
+            });
+            match load.flatten() {
+                Some(Some(load)) => self.loads.push_back(load),
+                Some(None) => self.losses = None,
+                None => {}
+            }
+        }
+        Some(NextStep::AtOnce)
+    }
+}

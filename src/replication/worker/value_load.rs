@@ -1,0 +1,226 @@
+//! Loads a value from this node's disk, or from another owner if the disk can't return it.
+//!
+//! A value that a disk has lost is missing from that node, not from the cache. Suppose that A's disk fails, and that A
+//! simply evicted what it can't read. As the primary, it would then answer with misses, and a `touch` would remove the sound
+//! copy on B. As the source of a transfer, it would leave the item out, and B might drop its copy when the ring changes.
+//!
+//! But A still knows everything about the item except its bytes. So it asks the other owners for the value of exactly that
+//! write, and whatever has waited for the load goes on as if the disk had answered. Since the bytes of a write never
+//! change, this needs no lease, and it doesn't matter whether B is up to date.
+
+use crate::worker::Worker;
+use ringcached_calls::{CallOutcome, Completion};
+use ringcached_links::CALL_MS;
+use ringcached_protocol::item::{Get, Key, Meta, Op, Version, Wanted};
+use ringcached_ring::{KeyHash, NodeId};
+use ringcached_store::{DiskPriority, FlashLoad, FlashReadError, StoredItem};
+use ringcached_wire::{Execute, ForwardedRequest, MirrorRequest, Reply, Role};
+use smallvec::SmallVec;
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// One value on its way to whoever needs it.
+#[derive(Debug)]
+pub(crate) struct ValueLoad {
+    disk: FlashLoad,
+    others: RefCell<SearchState>,
+}
+
+/// Why a load has no value. If several apply, the last one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LoadFailure {
+    /// No owner has the value any more, so the item has been evicted.
+    Lost,
+    /// Some disk or some node may still have it, but can't return it now.
+    Unavailable,
+    /// Nothing is known yet, and another attempt may well succeed.
+    Inconclusive,
+}
+
+#[derive(Debug)]
+enum SearchState {
+    NotBegun,
+    Asking(Box<OwnerSearch>),
+    Over(LoadFailure),
+}
+
+/// Asks the other owners for a value, one at a time.
+#[derive(Debug)]
+struct OwnerSearch {
+    key: Box<[u8]>,
+    meta: Meta,
+    /// The next one is last.
+    owners: SmallVec<NodeId, 4>,
+    call: Option<Arc<Completion>>,
+    failure: LoadFailure,
+}
+
+impl ValueLoad {
+    /// Returns none if the value is in memory, or too many are being loaded. It may be called while the item is locked.
+    pub(crate) fn begin(
+        worker: &Worker,
+        hash: KeyHash,
+        item: &StoredItem<'_>,
+        priority: DiskPriority,
+    ) -> Option<Self> {
+        let disk = worker.store().flash()?.load(hash, item, priority, worker.number())?;
+        Some(Self { disk, others: RefCell::new(SearchState::NotBegun) })
+    }
+
+    /// Leaves the other owners out, because it is one of them that asks.
+    pub(crate) fn only_from_disk(self) -> Self {
+        Self { others: RefCell::new(SearchState::Over(LoadFailure::Unavailable)), ..self }
+    }
+
+    /// What has been loaded, and for which item.
+    pub(crate) fn loaded(&self) -> &FlashLoad {
+        &self.disk
+    }
+
+    /// Why there is no value. A load that isn't [over](Self::count_over) is inconclusive.
+    pub(crate) fn failure(&self) -> Option<LoadFailure> {
+        if self.disk.has_value() {
+            return None;
+        }
+        let of_disk = match self.disk.error() {
+            Some(FlashReadError::Gone | FlashReadError::Corrupt) => LoadFailure::Lost,
+            Some(FlashReadError::Failed) => LoadFailure::Unavailable,
+            Some(FlashReadError::Busy) | None => LoadFailure::Inconclusive,
+        };
+        Some(match *self.others.borrow() {
+            SearchState::Over(of_others) => of_disk.max(of_others),
+            _ => LoadFailure::Inconclusive,
+        })
+    }
+
+    /// The number of loads at the front that are over. `waker` is woken when the next one may be.
+    pub(crate) fn count_over<'a>(
+        mut loads: impl Iterator<Item = &'a Self>,
+        worker: &Worker,
+        waker: &Waker,
+    ) -> usize {
+        let mut over = 0;
+        let pending = loads.find(|load| {
+            let is_over = load.is_over(worker, waker);
+            over += usize::from(is_over);
+            !is_over
+        });
+        // The disk works on all of them by itself, but another owner is only asked when a load is polled.
+        if pending.is_some_and(|load| !matches!(*load.others.borrow(), SearchState::NotBegun)) {
+            loads.for_each(|load| _ = load.is_over(worker, waker));
+        }
+        over
+    }
+
+    fn is_over(&self, worker: &Worker, waker: &Waker) -> bool {
+        let is_read = self.disk.is_over(waker);
+        match self.disk.error() {
+            // The other disks are probably just as busy.
+            Some(FlashReadError::Busy) => true,
+            None if is_read || !self.disk.is_stalled() => is_read,
+            _ => self.ask_other_owners(worker, waker),
+        }
+    }
+
+    #[cold]
+    fn ask_other_owners(&self, worker: &Worker, waker: &Waker) -> bool {
+        let mut others = self.others.borrow_mut();
+        if let SearchState::NotBegun = *others {
+            *others = OwnerSearch::begin(worker, &self.disk)
+                .map_or(SearchState::Over(LoadFailure::Inconclusive), SearchState::Asking);
+        }
+        if let SearchState::Asking(search) = &mut *others {
+            if !search.is_over(worker, &self.disk, waker) {
+                return false;
+            }
+            *others = SearchState::Over(search.failure);
+        }
+        drop(others);
+        if let (Some(LoadFailure::Lost), Some(flash)) = (self.failure(), worker.store().flash()) {
+            flash.evict(&self.disk);
+        }
+        self.disk.is_over(waker)
+    }
+}
+
+impl OwnerSearch {
+    /// Returns none if the item has been written, moved or evicted since the load began.
+    fn begin(worker: &Worker, load: &FlashLoad) -> Option<Box<Self>> {
+        let describe = |key: Key<'_>, item: &StoredItem<'_>| {
+            (item.extent() == Some(load.extent())).then(|| (key.bytes().into(), item.meta()))
+        };
+        let (key, meta) =
+            worker.store().replica().find(load.hash(), worker.clock().now(), describe)??;
+        let router = worker.router();
+        let mut owners: SmallVec<NodeId, 4> = router.view(|view| {
+            view.read_owners(load.hash()).iter().map(|owner| view.node(owner)).collect()
+        });
+        owners.retain(|owner| *owner != router.me());
+        // An owner that is away, or hides its items while it catches up, may have the value later.
+        let are_all_serving = owners.iter().all(|&owner| router.executes(owner));
+        let failure = if are_all_serving { LoadFailure::Lost } else { LoadFailure::Unavailable };
+        owners.retain(|owner| router.is_live(*owner));
+        owners.reverse();
+        Some(Box::new(Self { key, meta, owners, call: None, failure }))
+    }
+
+    /// Whether the load has been supplied with its value, or no owner is left to ask.
+    fn is_over(&mut self, worker: &Worker, load: &FlashLoad, waker: &Waker) -> bool {
+        while !load.has_value() {
+            if let Some(call) = &self.call {
+                if !call.is_over(waker) {
+                    return false;
+                }
+                let outcome = self.call.take().and_then(|call| call.take(0));
+                self.failure = self.failure.max(self.take_answer(outcome, load));
+            } else if let Some(owner) = self.owners.pop() {
+                self.call = self.ask(worker, owner, load);
+            } else {
+                break;
+            }
+        }
+        true
+    }
+
+    fn ask(&self, worker: &Worker, owner: NodeId, load: &FlashLoad) -> Option<Arc<Completion>> {
+        let now = worker.clock().now();
+        let request = ForwardedRequest {
+            key: Key::new(&self.key).ok()?,
+            op: Op::Get(Get { unseen: true, ..Get::default() }),
+            wanted: Wanted::VALUE,
+            // The reply then has the version.
+            mirror: Some(MirrorRequest { version: 0, wants_term: false }),
+            tag: None,
+        };
+        let execute = Execute {
+            call: 0,
+            deadline_ms: worker.store().versions().version_time(now).unix_ms() + CALL_MS,
+            role: Role::ValueSource,
+            clock_s: now.unix_s(),
+            room_bytes: load.extent().len as u32,
+            requests: vec![request],
+        };
+        Some(worker.rpc().execute(owner, now, execute, &[]))
+    }
+
+    fn take_answer(&self, outcome: Option<CallOutcome>, load: &FlashLoad) -> LoadFailure {
+        let Some(CallOutcome::Replied(replies)) = outcome else { return LoadFailure::Inconclusive };
+        let len = load.extent().len;
+        match replies.get(0) {
+            Some(Reply::ForMirror(response, Some(value), terms))
+                if Version(terms.version).is_touches_apart(self.meta.version)
+                    && response.item.is_some_and(|item| item.cas == self.meta.cas)
+                    && value.bytes().len() == len =>
+            {
+                load.supply(value.bytes());
+                LoadFailure::Lost
+            }
+            // The owner has no item, or another one.
+            Some(Reply::Done(..) | Reply::ForMirror(..)) => LoadFailure::Lost,
+            Some(Reply::Postponed { value_len }) if value_len > len => LoadFailure::Lost,
+            Some(Reply::Unreadable) => LoadFailure::Unavailable,
+            _ => LoadFailure::Inconclusive,
+        }
+    }
+}
