@@ -226,7 +226,7 @@ impl ModelCluster {
     fn send(&mut self, from: usize, to: usize, message: FencingMessage) {
         let message = match (self.flaw, message) {
             (Some(Flaw::ShortGrant), FencingMessage::Renewed(mut answer)) => {
-                answer.term_ms += answer.term_ms / 3;
+                answer.term_ms = answer.term_ms.saturating_add(answer.term_ms / 3);
                 FencingMessage::Renewed(answer)
             }
             (Some(Flaw::DeafToVersions), FencingMessage::Renew(mut renewal)) => {
