@@ -196,7 +196,7 @@ impl Ledger {
             if world.nodes[debt.node].up.is_none() {
                 return true;
             }
-            let side = is_split.then(|| side_of(world, debt.node));
+            let side = is_split.then(|| side_of(world, remover(world, debt.node, entry)));
             world.trace(&format!("{} has been removed on {side:?}", entry.key));
             if debt.rival != Rival::Stored {
                 entry.may_miss = true;
@@ -367,6 +367,20 @@ pub(super) fn side_of(world: &World, node: usize) -> BTreeSet<usize> {
     (0..world.nodes.len())
         .filter(|&other| world.is_up(other) && !world.is_cut(node, other) && serves(other))
         .collect()
+}
+
+/// The node that has executed a removal for `debtor`. That is usually one of its own side, which then stands for all.
+/// But a node that stops leaves its side before it has finished its removals, and learns nothing of them.
+fn remover(world: &World, debtor: usize, entry: &Entry) -> usize {
+    let has_removed = |&node: &usize| version_at(world, node, &entry.key) > entry.old_version;
+    if world.nodes[debtor].leaving.is_none() || has_removed(&debtor) {
+        return debtor;
+    }
+    let reachable = (0..world.nodes.len()).filter(|&node| !world.is_cut(debtor, node));
+    reachable
+        .filter(has_removed)
+        .find(|&node| !side_of(world, node).contains(&debtor))
+        .unwrap_or(debtor)
 }
 
 /// Whether a node is cut off from another, or still serves without it although that one is running.
