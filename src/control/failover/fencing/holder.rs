@@ -203,7 +203,7 @@ impl HeldWatcherLease {
             term_ms: term.as_millis() as u32,
         };
         out.messages.extend(receivers.into_iter().map(|to| (to, FencingMessage::Renew(renewal))));
-        self.renew_at = now + self.term() / RENEWALS;
+        self.renew_at = now.next_repetition(self.term() / RENEWALS);
     }
 
     pub(super) fn handle_answer(&mut self, from: NodeId, answer: RenewalAnswer, now: Timestamp) {
