@@ -9,7 +9,7 @@ use ringcached_calls::{CallOutcome, Completion, Replies};
 use ringcached_connections::Reserved;
 use ringcached_delivery::{Attempt, AttemptOutcome, ReplyRoom, RequestAnswer, Value};
 use ringcached_links::CALL_MS;
-use ringcached_protocol::item::{Failure, Request, WantedValue};
+use ringcached_protocol::item::{Failure, Request, Timestamp, WantedValue};
 use ringcached_replication::{CopyTurn, FlashWait, PendingReplies, ReplyBuilder, Worker};
 use ringcached_ring::NodeId;
 use ringcached_wire::{Execute, ForwardedRequest, Reply, Role, WriteAttempt, WriteTag};
@@ -27,8 +27,8 @@ pub(super) struct ExecuteCalls {
     /// The memory for the values that have arrived.
     rooms: Vec<Reserved>,
     turn: Turn,
-    /// The last call that has ended.
-    holdup: Option<Holdup>,
+    /// The call that has taken longest. One that ends the wait for a silent node, as a hedge or a retry, is not to blame.
+    longest: Option<(Duration, Holdup)>,
 }
 
 /// Whom a call asks, and for what.
@@ -55,6 +55,7 @@ struct ExecuteCall {
     /// The numbers of its requests within the batch.
     numbers: SmallVec<usize, 2>,
     flight: Flight,
+    sent_at: Timestamp,
     room: Option<Reserved>,
 }
 
@@ -85,7 +86,7 @@ enum Turn {
 impl ExecuteCalls {
     #[inline]
     pub(super) fn begin(&mut self) {
-        self.holdup = None;
+        self.longest = None;
     }
 
     /// Queues a request for the next [`Self::send`].
@@ -97,8 +98,13 @@ impl ExecuteCalls {
         if let Some(call) = self.open.iter_mut().find(takes_it) {
             return call.numbers.push(number);
         }
-        let numbers = SmallVec::from([number]);
-        self.open.push(ExecuteCall { target, numbers, flight: Flight::Unsent, room: None });
+        self.open.push(ExecuteCall {
+            target,
+            numbers: SmallVec::from([number]),
+            flight: Flight::Unsent,
+            sent_at: Timestamp::default(),
+            room: None,
+        });
     }
 
     /// Whether postponed writes may be sent again now. If not, the batch is advanced when they may.
@@ -117,6 +123,7 @@ impl ExecuteCalls {
             let values = call.numbers.iter().filter_map(|&number| room_for_value(batch, number));
             let (room_bytes, room) = worker.rpc().reply_memory().room_for_call(values);
             call.room = room;
+            call.sent_at = worker.now();
             call.flight = if call.target.node == worker.router().me() {
                 call.begin_here(worker, batch, room_bytes)
             } else {
@@ -188,10 +195,7 @@ impl ExecuteCalls {
 
     #[inline]
     fn end_call(&mut self, mut call: ExecuteCall, worker: &Worker, batch: &mut NodeDelivery) {
-        // An owner that answers in place of a silent one is not to blame.
-        if call.target.role != Role::HedgedRead || self.holdup.is_none() {
-            self.holdup = Some(call.holdup());
-        }
+        call.blame(&mut self.longest, worker.now());
         let outcome = match mem::replace(&mut call.flight, Flight::Unsent) {
             Flight::Local(pending) => Ok(pending.into_replies(worker.rpc().peers())),
             Flight::Remote(completion) => match completion.take(0) {
@@ -241,9 +245,9 @@ impl ExecuteCalls {
 
     /// Forgets the calls that nothing waits for any more.
     #[inline]
-    pub(super) fn end(&mut self) {
-        if let Some(call) = self.open.iter().find(|call| call.target.role != Role::HedgedRead) {
-            self.holdup = Some(call.holdup());
+    pub(super) fn end(&mut self, now: Timestamp) {
+        for call in self.open.iter().filter(|call| !matches!(call.flight, Flight::Unsent)) {
+            call.blame(&mut self.longest, now);
         }
         self.open.clear();
         self.turn = Turn::None;
@@ -255,7 +259,7 @@ impl ExecuteCalls {
     }
 
     pub(super) fn holdup(&self) -> Option<Holdup> {
-        self.holdup
+        self.longest.map(|(_, holdup)| holdup)
     }
 }
 
@@ -343,14 +347,20 @@ impl ExecuteCall {
         }
     }
 
+    /// Makes this call the `longest`, unless another has taken longer.
     #[inline]
-    fn holdup(&self) -> Holdup {
+    fn blame(&self, longest: &mut Option<(Duration, Holdup)>, now: Timestamp) {
+        let waited = now.since(self.sent_at);
+        if longest.is_some_and(|(longest, _)| longest > waited) {
+            return;
+        }
         let replica = match &self.flight {
             Flight::Local(pending) => pending.slowest_replica(),
             _ => None,
         };
         let node = replica.unwrap_or(self.target.node);
-        Holdup { node, is_replica: replica.is_some(), request: self.numbers[0] }
+        let holdup = Holdup { node, is_replica: replica.is_some(), request: self.numbers[0] };
+        *longest = Some((waited, holdup));
     }
 }
 

@@ -176,7 +176,7 @@ impl Forwarding {
     fn end(&mut self) -> RequestSet<RouteState> {
         let mut delivery = self.delivery.take().expect("a batch only ends once");
         mirroring::abandon_all(&self.worker, &mut delivery);
-        self.calls.end();
+        self.calls.end(self.worker.now());
         self.filling = None;
         self.timer.cancel();
         delivery.into_requests()

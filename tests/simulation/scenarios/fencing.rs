@@ -66,6 +66,16 @@ fn a_write_waits_a_quarter_of_a_second_for_a_frozen_primary_or_replica() {
     }
 }
 
+#[test]
+fn the_slow_log_names_the_frozen_primary_and_not_its_successor() {
+    let mut world = calm_world(1, &THREE);
+    let key = key_owned_by(&world, 1, 2);
+    world.stall(1, 1000);
+    assert_eq!(timed(&mut world, 0, &format!("set {key} 0 0 1\r\nx\r\n")).0, "STORED\r\n");
+    let slow = world.nodes[0].up.as_ref().unwrap().parts.telemetry.stats.slow_log.latest(1);
+    assert_eq!(slow[0].waited_for.as_deref(), Some("node-1"));
+}
+
 /// It keeps running, so only its own clock can stop it in time.
 #[test]
 fn a_node_that_is_cut_off_has_stopped_answering_before_the_others_go_on() {
