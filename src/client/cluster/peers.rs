@@ -1,7 +1,7 @@
 //! The nodes that a client knows, the side of them that it uses, and which of them gets a request.
 
 use super::hot::{HotReads, RecentHits};
-use super::peer::{LinkKind, MuxLink, NodeContact, NodePeer, OpenContact};
+use super::peer::{LinkJob, LinkKind, MuxLink, NodeContact, NodePeer, OpenContact};
 use super::side::{NodeView, Sides};
 use crate::ring::ClusterRing;
 use ringcached_delivery::PeerId;
@@ -27,10 +27,10 @@ pub(super) struct NodePeers {
     usable: Vec<usize>,
     zone: Option<ZoneId>,
     hot: HotReads,
-    pub(super) hits: RecentHits,
+    hits: RecentHits,
     turn: usize,
     /// The peer that has last been given a request.
-    pub(super) last_used: usize,
+    last_used: usize,
     /// The slots of the batches with reads that have yet to choose an owner.
     deferred: Vec<usize>,
     /// The serial of the last batch when a packet last left. Only later ones may be deferred.
@@ -307,12 +307,26 @@ impl NodePeers {
         after.iter().chain(before).copied().find(is_fit)
     }
 
+    /// Queues a request for a peer.
+    #[inline]
+    pub(super) fn enqueue(&mut self, peer: usize, kind: LinkKind, job: LinkJob) {
+        self.all[peer].link(kind).enqueue(job);
+        self.last_used = peer;
+    }
+
+    /// Records whether the next read of a key is likely to hit, with a small value.
+    #[inline]
+    pub(super) fn expect_hit(&mut self, key: HashedKey<'_>, is_likely: bool) {
+        self.hits.record(key.hash, is_likely);
+    }
+
     /// Has a read that is likely to hit choose its owner later, if a packet is about to leave. By then, the requests
     /// that have no choice have decided where packets go anyway. Returns whether it is deferred.
     #[inline]
     pub(super) fn defer(&mut self, key: HashedKey<'_>, slot: usize, serial: u64) -> bool {
         let link = self.all.get(self.last_used).map(|peer| &peer.links[LinkKind::Main as usize]);
-        let may_wait = serial > self.sent_serial && link.is_some_and(MuxLink::has_unsent);
+        let offers_choice = |link: &MuxLink| link.has_unsent() && link.view.reads_replicas;
+        let may_wait = serial > self.sent_serial && link.is_some_and(offers_choice);
         let is_deferred = may_wait && self.hits.contains(key.hash);
         self.deferred.extend((is_deferred && self.deferred.last() != Some(&slot)).then_some(slot));
         is_deferred

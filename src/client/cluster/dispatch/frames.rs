@@ -187,9 +187,8 @@ impl Dispatch {
                 return Ok(false);
             }
             _ if !node.link(kind).is_greeted() => return Err(InvalidFrame),
-            MuxReply::View { is_strict, reads_replicas, detection_ms, .. } => {
+            MuxReply::View { is_strict, .. } => {
                 let view = read_view(node.link(kind).view.node, reply, body)?;
-                let view = NodeView { reads_replicas, detection_ms: detection_ms.into(), ..view };
                 node.set_view(kind, view.clone());
                 self.is_strict = is_strict;
                 // The others have probably heard the same, and only say so when they are asked.
@@ -231,11 +230,28 @@ fn write_of(attempt: Attempt, clock: ClockOffset, history: ClockHistory) -> Opti
 }
 
 fn read_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeView, InvalidFrame> {
-    let MuxReply::View { fingerprint, clock_ms, has_majority, is_outdated, .. } = head else {
+    let MuxReply::View {
+        fingerprint,
+        clock_ms,
+        has_majority,
+        is_outdated,
+        reads_replicas,
+        detection_ms,
+        ..
+    } = head
+    else {
         return Err(InvalidFrame);
     };
-    let mut view =
-        NodeView { node, fingerprint, clock_ms, has_majority, is_outdated, ..NodeView::default() };
+    let mut view = NodeView {
+        node,
+        fingerprint,
+        clock_ms,
+        has_majority,
+        is_outdated,
+        reads_replicas,
+        detection_ms: detection_ms.into(),
+        ..NodeView::default()
+    };
     // The members are those of two rings, and some that have left both.
     for _ in 0..3 * NODES_MAX {
         if body.is_empty() {

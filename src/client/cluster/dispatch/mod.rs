@@ -359,7 +359,7 @@ impl Dispatch {
                 }
                 let len = value_len.max(request.op.value().len());
                 let is_small_hit = (value.is_some() || len > 0) && len <= MAIN_LINK_VALUE_BYTES_MAX;
-                self.peers.hits.record(request.key.hash, is_small_hit);
+                self.peers.expect_hit(request.key, is_small_hit);
                 if !request.reads() {
                     self.record_acknowledged((peer, kind), at, response.outcome, now);
                 }

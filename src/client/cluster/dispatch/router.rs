@@ -52,8 +52,7 @@ impl RequestRouter for LinkRouter<'_> {
             || matches!(room, ReplyRoom::Reserved(bytes) if bytes > MAIN_LINK_VALUE_BYTES_MAX);
         let kind = if is_bulky && !next.is_cleanup { LinkKind::Bulk } else { LinkKind::Main };
         let job = LinkJob::Item(RequestRef { slot: self.slot, serial: self.serial, number });
-        self.peers.get_mut(peer).link(kind).enqueue(job);
-        self.peers.last_used = peer;
+        self.peers.enqueue(peer, kind, job);
         Route::Queued { peer: peer as PeerId, check_at: self.now.after_ms(NEXT_TICK_MS) }
     }
 

@@ -309,8 +309,7 @@ fn a_read_that_has_hit_chooses_its_owner_when_the_next_packet_leaves() {
         let sent = rig.arrival();
         rig.reply(sent, MuxResult::Done(empty_hit()));
 
-        rig.dispatch.peer_mut(other).link(LinkKind::Main).enqueue(LinkJob::Recalled);
-        rig.dispatch.peers.last_used = other;
+        rig.dispatch.peers.enqueue(other, LinkKind::Main, LinkJob::Recalled);
         rig.submit_without_carrying(GET);
         assert!(!rig.dispatch.has_unsent(owners[0], LinkKind::Main));
         if is_socket_full {
