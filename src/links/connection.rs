@@ -123,9 +123,11 @@ impl ConnectionState {
         self.quic.handle_timeout(now);
     }
 
-    /// Passes on what packets and timeouts have brought.
-    pub(crate) fn handle_input(&mut self, handler: &dyn PeerHandler) {
+    /// Passes on what packets and timeouts have brought. Returns false if that was nothing, as with a mere acknowledgement.
+    pub(crate) fn handle_input(&mut self, handler: &dyn PeerHandler) -> bool {
+        let mut has_news = false;
         while let Some(event) = self.quic.poll() {
+            has_news = true;
             match event {
                 Event::Stream(StreamEvent::Opened { dir }) => self.streams.set_readable(dir),
                 Event::Stream(StreamEvent::Readable { id }) => self.streams.set_readable(id.dir()),
@@ -133,7 +135,10 @@ impl ConnectionState {
                 _ => {}
             }
         }
-        let Some(link) = &self.link else { return self.wake_holder() };
+        let Some(link) = &self.link else {
+            self.wake_holder();
+            return has_news;
+        };
         // A panic of the handler ends this link, but not the others of the lane.
         let read = AssertUnwindSafe(|| self.streams.read(&mut self.quic, link, handler));
         match catch_unwind(read) {
@@ -141,6 +146,7 @@ impl ConnectionState {
             Ok(Err(error)) => link.end(&error.to_string()),
             Err(_) => link.end(INTERNAL_ERROR),
         }
+        has_news
     }
 
     /// Exchanges connection IDs with the endpoint. Returns false once the connection can be forgotten.

@@ -162,16 +162,17 @@ impl Endpoint {
         if self.busy_turns == 0 && self.timeout.take_if(|timeout| now >= *timeout).is_some() {
             table.handle_timeouts(now);
         }
+        let mut has_news = false;
         for slot in table.active.iter().filter_map(|&number| table.slots.get(number)?.as_ref()) {
-            slot.state.borrow_mut().handle_input(handler);
+            has_news |= slot.state.borrow_mut().handle_input(handler);
         }
         has_output |= table.take_signals();
 
         // A packet costs several times as much as a request, so the tasks that are ready, and those whose sockets
         // have input, may add their frames first. No timer is involved, so an idle thread goes on at once. The
-        // controller sends all that it has in one go anyway.
-        let coalesces = LinkPurpose::of(table.lane.config.hello.lane) != LinkPurpose::First;
-        self.has_yielded = has_output && coalesces && !self.has_yielded;
+        // controller sends all that it has in one go anyway, but its answers should share the packet that acknowledges.
+        let is_first = LinkPurpose::of(table.lane.config.hello.lane) == LinkPurpose::First;
+        self.has_yielded = !self.has_yielded && if is_first { has_news } else { has_output };
         if !self.has_yielded {
             has_more |= self.send(context).is_ready() && !self.connections.active.is_empty();
             has_more |= self.poll_timer(context).is_ready();

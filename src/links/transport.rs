@@ -121,15 +121,18 @@ fn transport(config: &LaneConfig) -> TransportConfig {
         .mtu_discovery_config(Some(MtuDiscoveryConfig::default()))
         .enable_segmentation_offload(config.segmentation_offload)
         .congestion_controller_factory(Arc::new(cubic));
-    // The first lane carries only the few messages about the cluster.
-    if config.hello.lane != 0 {
-        let mut acks = AckFrequencyConfig::default();
+    let mut acks = AckFrequencyConfig::default();
+    if config.hello.lane == 0 {
+        // The first lane carries only the few messages about the cluster. An acknowledgement would wait in vain for the
+        // next one, and its timer would wake both threads again.
+        acks.ack_eliciting_threshold(VarInt::from_u32(0));
+    } else {
         acks.ack_eliciting_threshold(PACKETS_PER_ACK.into()).max_ack_delay(Some(ACK_DELAY));
-        transport.ack_frequency_config(Some(acks));
         let mut packets = MtuDiscoveryConfig::default();
         packets.upper_bound(PACKET_BYTES_MAX);
         transport.mtu_discovery_config(Some(packets));
     }
+    transport.ack_frequency_config(Some(acks));
     transport
 }
 
