@@ -570,3 +570,27 @@ impl Page {
         Some(tag)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_whose_compaction_has_failed_is_not_compacted_again() {
+        let mut table = PageTable::with_pages(PAGE_BYTES_MIN, 64);
+        let half = PAGE_BYTES_MIN as usize / 2;
+        let mut append = |tag| {
+            let label = ValueLabel { tag, used_ms: tag, expires_ms: u64::MAX };
+            let extent = table.allocate(half, label, ValueOrigin::Memory, 0).unwrap();
+            table.mark_written(extent.position..extent.end());
+            extent
+        };
+        let extents: Vec<_> = (0..128).map(&mut append).collect();
+        table.release(extents[100]);
+        let job = table.next_job(0, true).unwrap();
+        assert_eq!((job.page, job.task), (extents[100].position, PageTask::Compact));
+        table.end_job(job.page, job.task);
+        assert!(matches!(table.next_job(0, true).unwrap().task, PageTask::Evict { .. }));
+        assert!(table.has(extents[101]));
+    }
+}

@@ -259,13 +259,13 @@ impl Stripe {
         let version = version.successor();
         self.clock.observe(version);
         if present.queue.kind.has_stubs() {
-            let amended = self.rewrite_metadata(shared, request, present, version, expiry, recache);
+            if let Some(place) =
+                self.rewrite_metadata(shared, request, present, version, expiry, recache)
+            {
+                return Some(ExistingRecord { place, ..*present });
+            }
             let present = self.find(shared, request);
-            return if amended.is_some() {
-                present
-            } else {
-                self.amend(shared, request, present, expiry, recache)
-            };
+            return self.amend(shared, request, present, expiry, recache);
         }
         let draft = ItemDraft { flags, expiry, cas: Some(cas), recache, value: NewValue::Kept };
         let mut buffer = Vec::new();

@@ -286,6 +286,27 @@ fn a_touch_leaves_the_value_where_it_is() {
 }
 
 #[test]
+fn a_value_that_is_too_long_for_the_file_stays_in_memory() {
+    let rig = Rig::new(1 << 20, FlashPolicy { item_age_s: Some(0), ..FlashPolicy::default() })
+        .with_replicas();
+    assert!(!rig.flash().log().fits(900_000));
+    rig.fill("", 0..1, 900_000);
+    rig.cache.crawl_all();
+    assert_eq!((rig.is_on_flash("0"), rig.get("0")), (Some(false), Some(value_of(0, 1, 900_000))));
+}
+
+#[test]
+fn a_touch_that_expires_an_item_on_flash_still_shows_it() {
+    let rig = eager();
+    rig.fill("", 0..1, 5000);
+    rig.cache.crawl_all();
+    let touch = Op::Touch(Expiry::after(1, Timestamp::from_unix_ms(NOW.unix_ms() - 5000)));
+    let len =
+        rig.cache.store.apply(hashed("0"), NOW, &touch, |_, item| item.map(StoredItem::value_len));
+    assert_eq!((len, rig.is_on_flash("0")), (Some(5000), None));
+}
+
+#[test]
 fn a_touch_without_its_value_only_applies_to_the_same_write() {
     let rig = eager();
     for (key, other_cas, is_kept) in [("same", 0, true), ("other", 1, false)] {
