@@ -131,8 +131,8 @@ impl ClusterReport {
         self.reports().filter_map(|(name, report)| {
             let FlashReport { path, fault, .. } = report.flash.as_ref()?;
             let message = format!(
-                "{name} has trouble with its flash file {path}: {}. Its items may miss, or be read from other \
-                 nodes: check the disk, and drain the node if that goes on",
+                "{name} has trouble with its flash file {path}: {}. What it can't read comes from other \
+                 owners, if there are any: check the disk, and drain the node if that goes on",
                 fault.as_ref()?
             );
             Some(Problem::warning(message).about(&[name]))
