@@ -129,10 +129,34 @@ impl EvictionOrder<'_> {
             if self.retention.protects(id, self.usage) {
                 survey.protected_bytes += group.bytes();
             } else {
-                survey.add(self.tier(id), group);
+                self.measure(&mut survey, self.tier(id), group);
             }
         }
         survey
+    }
+
+    #[inline]
+    fn measure(self, survey: &mut EvictionSurvey, tier: EvictionTier, group: &ItemGroup) {
+        survey.evictable_bytes += group.bytes();
+        let mut add_queues = |content| {
+            for stage in [QueueStage::Small, QueueStage::Main] {
+                let kind = QueueKind::of(stage, content);
+                let queue = group.queue(kind);
+                survey.words[tier as usize][kind as usize] += queue.words().max(queue.len());
+            }
+        };
+        add_queues(QueueContent::Resident);
+        if self.has_flash() {
+            add_queues(QueueContent::Movable);
+            add_queues(QueueContent::Stubs);
+            survey.movable_bytes += group.movable_bytes();
+        }
+    }
+
+    /// Without flash, only the queues of resident items are used.
+    #[inline]
+    fn has_flash(self) -> bool {
+        self.retention.flash_policy().is_some()
     }
 
     /// Plans the next evictions of a full store. The plan is empty if nothing may be evicted.
@@ -161,14 +185,14 @@ impl EvictionOrder<'_> {
         let mut survey = EvictionSurvey::default();
         let spare = self.groups.get(group.spare()).filter(|group| group.has_item_segments());
         if let Some(spare) = spare {
-            survey.add(self.tier(group.spare()), spare);
+            self.measure(&mut survey, self.tier(group.spare()), spare);
         }
         // If the minimum is as large as the maximum, a protected item may have to go after all.
         if let Some(own) = self.groups.get(group.own())
             && !self.retention.never_evicts(group.own())
             && (spare.is_none() || !self.retention.protects(group.own(), self.usage))
         {
-            survey.add(EvictionTier::Own, own);
+            self.measure(&mut survey, EvictionTier::Own, own);
         }
         let choice = self.first_to_go(&survey)?;
         let id = if choice.tier == EvictionTier::Own { group.own() } else { group.spare() };
@@ -181,10 +205,11 @@ impl EvictionOrder<'_> {
         use QueueContent::{Movable, Resident, Stubs};
         let moves_first =
             self.can_move_values && survey.movable_bytes > survey.evictable_bytes / MOVABLE_PART;
+        let all: &[_] = if self.has_flash() { &[Resident, Movable, Stubs] } else { &[Resident] };
         let small_of = |tier| {
             // No namespace asks for the excess spares, whatever their size.
             let only_moves = moves_first && tier != EvictionTier::ExcessSpares;
-            let contents: &[_] = if only_moves { &[Movable] } else { &[Resident, Movable, Stubs] };
+            let contents = if only_moves { &[Movable] } else { all };
             let small = EvictionChoice { tier, stage: QueueStage::Small, contents };
             (small, small.words_of_both_stages(survey))
         };
@@ -244,18 +269,6 @@ impl EvictionPlan {
 
     pub(crate) fn count_scanned(&mut self, words: usize) {
         self.words_left = self.words_left.saturating_sub(words);
-    }
-}
-
-impl EvictionSurvey {
-    #[inline]
-    fn add(&mut self, tier: EvictionTier, group: &ItemGroup) {
-        self.evictable_bytes += group.bytes();
-        self.movable_bytes += group.movable_bytes();
-        for kind in QueueKind::OF_ITEMS {
-            let queue = group.queue(kind);
-            self.words[tier as usize][kind as usize] += queue.words().max(queue.len());
-        }
     }
 }
 
