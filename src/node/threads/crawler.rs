@@ -47,6 +47,7 @@ impl CrawlerThread {
             has_logged_eviction: false,
             disk_fault: None,
             rounds: 0,
+            idle_second: None,
             store: Arc::clone(&node.replication.store),
             clock: Arc::clone(&node.replication.clock),
             flushes: Arc::clone(&node.replication.flushes),
@@ -69,6 +70,8 @@ struct Crawler {
     disk_fault: Option<DiskFault>,
     /// Since the last search for large values.
     rounds: u32,
+    /// The last second in which the crawler has reached the end of the store without finding work.
+    idle_second: Option<u32>,
     store: Arc<Store>,
     clock: Arc<Clock>,
     flushes: Arc<Flushes>,
@@ -100,7 +103,10 @@ impl Crawler {
             log_disk_trouble(flash.log().trouble(), &mut self.disk_fault);
         }
         self.flushes.run_due(now);
-        remove_expired(&self.store, now);
+        // Items expire by the second, and even a walk that skips every segment misses the processor's cache for each.
+        if self.idle_second != Some(now.unix_s()) && !remove_expired(&self.store, now) {
+            self.idle_second = Some(now.unix_s());
+        }
         self.report_evictions(now);
         if !self.has_logged_eviction && self.store.stats().evicted > 0 {
             self.has_logged_eviction = true;
@@ -146,14 +152,17 @@ fn log_disk_trouble(trouble: Option<DiskTrouble>, logged: &mut Option<DiskFault>
 }
 
 /// Runs one round in small steps, and yields the core between them.
-fn remove_expired(store: &Store, now: Timestamp) {
+/// Returns false if it has reached the end of the store without finding work.
+fn remove_expired(store: &Store, now: Timestamp) -> bool {
     let steps = CRAWL_ITEMS_PER_S / u64::from(ROUNDS_PER_S) / CRAWL_STEP_ITEMS;
-    for _ in 0..steps {
-        if store.crawl(now, CRAWL_STEP_ITEMS).looked_at < CRAWL_STEP_ITEMS {
-            break;
+    for number in 0..steps {
+        let step = store.crawl(now, CRAWL_STEP_ITEMS);
+        if step.looked_at < CRAWL_STEP_ITEMS {
+            return number > 0 || step.looked_at > 0 || !step.finished;
         }
         thread::yield_now();
     }
+    true
 }
 
 impl Drop for CrawlerThread {
