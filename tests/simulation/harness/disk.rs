@@ -107,11 +107,10 @@ impl NodeDisk {
 }
 
 impl Up {
-    /// Whether this node could return the value of one of its items by itself at this time.
-    pub(crate) fn can_read(&self, item: &StoredItem<'_>, now_ms: u64) -> bool {
-        item.extent().zip(self.disk.as_ref()).is_none_or(|(extent, disk)| {
-            disk.bytes.is_sound(&disk.flash, extent) && disk.busy_until_ms < now_ms + TICK_MS
-        })
+    /// Whether this node can return the value of one of its items by itself, however long that may take.
+    pub(crate) fn can_read(&self, item: &StoredItem<'_>) -> bool {
+        let on_disk = item.extent().zip(self.disk.as_ref());
+        on_disk.is_none_or(|(extent, disk)| disk.bytes.is_sound(&disk.flash, extent))
     }
 
     /// The value that an item of this node was stored with. None for a tombstone, or if it is gone from flash.

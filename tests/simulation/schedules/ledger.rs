@@ -298,18 +298,16 @@ impl Ledger {
     }
 
     /// Allows a key to miss once a node can't read its value, and no other owner that serves along with it has that.
+    /// A disk that is slow or hangs is no excuse, and neither is an owner that stalls.
     pub(super) fn follow_disk(&mut self, node: usize, world: &World) {
         let Some(up) = &world.nodes[node].up else { return };
         let view = up.parts.view.load();
         let mut others = side_of(world, node);
-        others.retain(|&other| {
-            other != node && !world.is_stalled(other) && side_of(world, other).contains(&other)
-        });
+        others.retain(|&other| other != node && side_of(world, other).contains(&other));
         for entry in self.keys.iter_mut().filter(|entry| !entry.may_miss) {
             let hash = view.hash(entry.key.as_bytes());
             let replica = up.parts.store.replica();
-            let can_read = replica
-                .find(hash, up.parts.clock.now(), |_, item| up.can_read(item, world.now_ms()));
+            let can_read = replica.find(hash, up.parts.clock.now(), |_, item| up.can_read(item));
             if can_read == Some(false) {
                 let version = version_at(world, node, &entry.key);
                 let has_it = |&other: &usize| {
