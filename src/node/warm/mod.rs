@@ -307,7 +307,7 @@ fn read_summary(path: &Path, read_in: &ReadIn, took: Duration) -> String {
     let without_flash = match without_flash {
         0 => String::new(),
         items => format!(
-            ", {items} left out because the flash file is missing, has another size or was used since"
+            ", {items} values left out because the flash file is missing, has another size or was used since"
         ),
     };
     let refused = match refused {

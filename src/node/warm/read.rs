@@ -7,7 +7,7 @@ use super::format::{
     FileOrigin, HEADER_BYTES, Item, MEMBER, NAMESPACES, OUTBOX, OUTDATED_SEEDS, PREFIX_FLOORS,
     REMOVALS, RING, ReadError, WARM_CHUNK_BYTES, flash_seal, forgotten, item,
 };
-use ringcached_flash::TICKS_PER_S;
+use ringcached_flash::{Extent, TICKS_PER_S};
 use ringcached_namespace::NamespaceList;
 use ringcached_protocol::item::{HashedKey, ReplicatedItem, Timestamp};
 use ringcached_replication::decode_floors;
@@ -322,9 +322,13 @@ impl<'a, R: Read> Reading<'a, R> {
         let outcome = match (extent, self.flash) {
             (None, _) => replica.merge(key, now, &copied),
             (Some(extent), Some(flash)) => flash.restore(key, now, &copied, extent),
-            (Some(_), None) => {
+            (Some(extent), None) => {
                 self.read_in.without_flash += is_item;
-                return forget();
+                // An item that is left out counts as evicted, so no sync would bring it back. A stub is refilled.
+                let Some(flash) = self.store.flash().filter(|_| self.wanted.joins) else {
+                    return forget();
+                };
+                flash.restore(key, now, &copied, Extent { position: Extent::NOWHERE, ..extent })
             }
         };
         match outcome {

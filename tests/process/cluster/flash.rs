@@ -86,6 +86,22 @@ fn a_node_with_the_flags_of_extstore_keeps_its_flash_over_a_restart() {
 
 #[test]
 #[ignore = "full suite"]
+fn a_node_that_restarts_warm_without_its_flash_file_is_refilled() {
+    const KEYS: usize = 1000;
+    let builder = Cluster::builder().nodes(2).memory_mb(8).flash_mb(64).warm_file();
+    let mut cluster = builder.profile("local").start();
+    write(&cluster[0], 0..KEYS, 0);
+    let file = cluster.flash_file(1);
+    cluster.pop().stop();
+    fs::remove_file(file).unwrap();
+    cluster.start_node(1);
+    cluster[1].wait_for_log("values left out because the flash file");
+    wait_until_all_serve(&cluster);
+    assert_eq!(hits(&cluster[1], KEYS, |_| 0), KEYS);
+}
+
+#[test]
+#[ignore = "full suite"]
 fn status_names_a_disk_that_is_corrupt_or_gone() {
     const KEYS: usize = 1000;
     let cluster = Cluster::builder().nodes(2).memory_mb(8).flash_mb(64).start();
