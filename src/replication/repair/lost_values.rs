@@ -108,6 +108,8 @@ impl RefillRound {
             match load.flatten() {
                 Some(Some(load)) => self.loads.push_back(load),
                 Some(None) => self.losses = None,
+                // A node that has just returned hides its items until they are confirmed.
+                None if replica.hidden_item_created(hash).is_some() => self.losses = None,
                 None => {}
             }
         }
