@@ -453,6 +453,7 @@ impl Pass {
                 let mut content = worker.router().view(|view| {
                     CopyContent::for_owner(by, worker.router().me(), copies, view, entry.hash)
                 });
+                let slot = store.replica().slot(entry.hash);
                 let item = &mut item.clone();
                 let may_defer = wanted.deferred_at.is_none_or(|at| now.since(at) < DEFERRAL_MAX);
                 if item.is_on_flash()
@@ -462,8 +463,10 @@ impl Pass {
                     // The receiver must not keep an older value. The disks may do better when the sync is repeated.
                     content = CopyContent::Withheld;
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
+                    if store.flash().is_some_and(|flash| flash.log().trouble().is_some()) {
+                        self.repairs.stale.mark_unreadable(by, slot);
+                    }
                 }
-                let slot = store.replica().slot(entry.hash);
                 let item = exporter.export(slot, item);
                 if content == CopyContent::Whole && item.whole().is_none() {
                     content = CopyContent::Withheld;

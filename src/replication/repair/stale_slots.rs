@@ -38,6 +38,8 @@ struct StaleCopies {
     /// The slots in which this node has withheld values as a bridge. Nothing waits for them, because a
     /// link may stay cut for any length of time.
     withheld: SharedSlotSet,
+    /// The slots in which this node's disk could not return values. Nothing waits for them either.
+    unreadable: SharedSlotSet,
     attempts: Mutex<SyncAttempts>,
 }
 
@@ -112,6 +114,7 @@ impl StaleCopies {
             new: SharedMarks::new(slots),
             taken: SharedMarks::new(slots),
             withheld: SharedSlotSet::new(slots),
+            unreadable: SharedSlotSet::new(slots),
             attempts,
         }
     }
@@ -192,6 +195,18 @@ impl StaleSlots {
     pub fn release_withheld(&self) {
         for copies in self.copies.load().values().filter(|copies| !copies.withheld.is_empty()) {
             copies.withheld.move_to(&copies.new.undelivered);
+        }
+    }
+
+    /// Remembers a slot in which a bad disk has kept a value from a node, until [`Self::release_unreadable`].
+    pub(crate) fn mark_unreadable(&self, node: NodeId, slot: u32) {
+        self.add(node, [slot], |copies| &copies.unreadable);
+    }
+
+    /// Has the slots with values that were unreadable synced. Call it while the disk works.
+    pub(crate) fn release_unreadable(&self) {
+        for copies in self.copies.load().values().filter(|copies| !copies.unreadable.is_empty()) {
+            copies.unreadable.move_to(&copies.new.undelivered);
         }
     }
 
@@ -297,6 +312,7 @@ impl StaleSlots {
             let mut attempts = copies.attempts.locked();
             copies.marks().into_iter().for_each(SharedMarks::clear);
             copies.withheld.clear();
+            copies.unreadable.clear();
             *attempts = SyncAttempts { is_running: attempts.is_running, ..SyncAttempts::default() };
             attempts.is_running
         });

@@ -115,6 +115,9 @@ impl SlotTransfer {
         if self.purge.step(&self.repairs.purges, self.worker.store()) {
             next_step = NextStep::AtOnce;
         }
+        if self.worker.store().flash().is_some_and(|flash| flash.log().trouble().is_none()) {
+            self.repairs.stale.release_unreadable();
+        }
         if !self.repairs.transfers.is_paused() {
             next_step = next_step.min(self.lost_values.step(&self.worker, now, waker));
         }
