@@ -226,14 +226,9 @@ impl Router {
         !self.executes(node) && self.has_executor()
     }
 
-    /// Whether an owner of a key gets its writes, but has yet to catch up.
-    pub(crate) fn has_syncing_owner(&self, key: impl OnRing) -> bool {
-        self.view(|view| {
-            let roster = view.roster();
-            view.read_owners(key)
-                .iter()
-                .any(|owner| roster.keeps_copies(owner) && !roster.executes(owner))
-        })
+    /// Whether an owner of a key is down, or has yet to catch up.
+    pub(crate) fn has_absent_owner(&self, key: impl OnRing) -> bool {
+        self.view(|view| view.read_owners(key).iter().any(|owner| !view.roster().executes(owner)))
     }
 
     /// Whether the view lets any node execute.

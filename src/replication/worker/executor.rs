@@ -13,7 +13,7 @@ use crate::worker::Worker;
 use ringcached_cluster::{ClusterView, PlacedKey};
 use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
-    Response, Timestamp, VERSION_UNIX_MS_MAX, Version, reads_only,
+    Response, StoreMode, Timestamp, VERSION_UNIX_MS_MAX, Version, reads_only,
 };
 use ringcached_recovery::Exporter;
 use ringcached_ring::{KeyHash, NodeId};
@@ -69,6 +69,9 @@ pub enum NotExecuted {
     /// It is a read whose [`FlashWait`] has not brought the value.
     #[error(transparent)]
     Unreadable(FlashReadError),
+    /// It is a write that builds on a value which only an absent owner may have. Without that value it would destroy the item.
+    #[error("no owner can return the value at the moment")]
+    AwaitsOwner,
     /// It is a read whose client has no room for a value of this length. It has not been counted.
     #[error("the client has no room for {0} bytes")]
     TooLong(usize),
@@ -290,6 +293,15 @@ impl<'a> Executor<'a> {
             return Err(NotExecuted::NeedsFlashWait);
         }
         let is_needed = needs_old_value(self.worker, flash, request, self.is_repeated());
+        // A retry has to settle what its first attempt has left, and a client whose read has missed must be able to add the key.
+        let is_add = matches!(request.op, Op::Store(write) if write.mode == StoreMode::Add);
+        if is_needed
+            && !is_add
+            && !self.is_repeated()
+            && self.loaded.is_some_and(|loaded| loaded.awaits_owner(request.key.hash))
+        {
+            return Err(NotExecuted::AwaitsOwner);
+        }
         let pinned =
             is_needed.then(|| flash.pin(request.key, self.now(), self.load_of(request.key)));
         pinned.transpose().map_err(|OnFlash| NotExecuted::NeedsFlashWait)

@@ -105,9 +105,18 @@ impl FlashWait {
 
     /// The load for a key, unless it has to be tried again.
     pub(super) fn load_of(&self, hash: KeyHash) -> Option<&FlashLoad> {
-        let at = self.loads.binary_search_by_key(&hash, |load| load.loaded().hash()).ok()?;
-        let load = &self.loads[at];
+        let load = self.find(hash)?;
         (load.failure() != Some(LoadFailure::Inconclusive)).then(|| load.loaded())
+    }
+
+    /// Whether the load for a key [awaits an owner](ValueLoad::awaits_owner).
+    pub(super) fn awaits_owner(&self, hash: KeyHash) -> bool {
+        self.find(hash).is_some_and(ValueLoad::awaits_owner)
+    }
+
+    fn find(&self, hash: KeyHash) -> Option<&ValueLoad> {
+        let at = self.loads.binary_search_by_key(&hash, |load| load.loaded().hash()).ok()?;
+        Some(&self.loads[at])
     }
 }
 
@@ -122,10 +131,11 @@ pub(super) fn needs_old_value(
     match request.op {
         // It may have to send the other owners the item that its first attempt has left.
         _ if is_repeated => true,
-        // The other owners only need the new expiry, unless one of them has yet to get the item.
+        // The other owners only need the new expiry, unless one of them has yet to get the item. One that is away
+        // will drop its own copy when it learns of the touch.
         Op::Touch(_) | Op::Get(_) if request.wanted.value == WantedValue::No => {
             worker.router().view(|view| view.is_changing() || !view.returning().is_empty())
-                || worker.router().has_syncing_owner(request.key.hash)
+                || worker.router().has_absent_owner(request.key.hash)
         }
         // A client whose read has missed must be able to add the key.
         Op::Store(write) if write.mode == StoreMode::Add => {

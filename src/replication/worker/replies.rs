@@ -155,6 +155,7 @@ impl<'a> ReplyBuilder<'a> {
                 Reply::Postponed { value_len: self.value_len(request, Version::ZERO) }
             }
             NotExecuted::TooLong(value_len) => Reply::Postponed { value_len },
+            NotExecuted::AwaitsOwner => Reply::Failed(Failure::Unreachable),
             NotExecuted::Unreadable(error) => match self.role {
                 Role::ValueSource if error == FlashReadError::Failed => Reply::Unreadable,
                 Role::ReplicaRead => Reply::Refused,

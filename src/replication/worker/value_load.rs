@@ -94,6 +94,12 @@ impl ValueLoad {
         })
     }
 
+    /// Whether the value is missing only because another owner can't be asked for it at the moment.
+    pub(crate) fn awaits_owner(&self) -> bool {
+        self.failure() == Some(LoadFailure::Unavailable)
+            && matches!(*self.others.borrow(), SearchState::Over(LoadFailure::Unavailable))
+    }
+
     /// The number of loads at the front that are over. `waker` is woken when the next one may be.
     pub(crate) fn count_over<'a>(
         mut loads: impl Iterator<Item = &'a Self>,

@@ -140,6 +140,49 @@ fn writes_that_need_a_value_get_it_from_another_owner() {
 }
 
 #[test]
+#[ignore = "full suite"]
+fn a_write_that_needs_a_value_spares_the_copy_of_an_owner_that_is_away() {
+    for request in ["touch KEY 100\r\n", "mg KEY T100 v\r\n", "ms KEY 0 MA\r\n\r\n"] {
+        let mut world = on_flash(&PLAN);
+        disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
+        world.stall(1, 3000);
+        advance(&mut world, 500);
+        for key in keys() {
+            ask(&mut world, &mut Client::new(2), &request.replace("KEY", &key));
+        }
+        advance(&mut world, 8000);
+        assert_all_hit(&mut world, 2);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_sync_that_a_bad_disk_has_left_incomplete_is_repeated_when_the_disk_works() {
+    let mut world = on_flash(&PLAN);
+    disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
+    world.kill(1);
+    world.start(1, true);
+    advance(&mut world, 15_000);
+    disk(&mut world, 0).bytes.fail(None);
+    advance(&mut world, 75_000);
+    assert_all_hit(&mut world, 2);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_returns_with_lost_values_is_refilled() {
+    let mut world = on_flash(&PLAN);
+    disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
+    let first = keys().find(|key| owners(&world, key)[0] == 0).unwrap();
+    assert!(get(&mut world, 0, &first) == hit(&first));
+    world.stall(0, 2000);
+    advance(&mut world, 20_000);
+    world.kill(1);
+    advance(&mut world, 1000);
+    assert_all_hit(&mut world, 2);
+}
+
+#[test]
 fn a_returning_node_drops_an_old_value_although_the_new_one_is_lost() {
     let mut world = on_flash(&PLAN);
     for up in world.nodes.iter().flat_map(|node| &node.up) {
