@@ -42,6 +42,8 @@ pub struct ProxySession {
     began: Timestamp,
     /// Whether the input that is left has waited for a batch that failed.
     is_overdue: bool,
+    /// Overdue input gets less time until then. Without this end, requests that need more would keep each other overdue.
+    hurries_until: Timestamp,
     /// Whether the socket has input that may have waited for long.
     has_backlog: bool,
     /// The head of a write whose large value is still to arrive.
@@ -108,6 +110,7 @@ impl ProxySession {
             presence: ClientPresence::Connected,
             began: Timestamp::default(),
             is_overdue: false,
+            hurries_until: Timestamp::default(),
             has_backlog: false,
             large_head: None,
             awaited: AwaitedReply::None,
@@ -148,7 +151,8 @@ impl ProxySession {
         if self.presence == ClientPresence::Gone {
             *batch = HeldBatch::default();
         }
-        let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
+        let is_hurried = self.is_overdue && now < self.hurries_until;
+        let pace = if is_hurried { BatchPace::Overdue } else { BatchPace::Usual };
         let mut sender = ProxySender::new(&self.thread, pace);
         batch.send(&mut sender);
         self.late.end_batch(next == Next::Write);
@@ -177,6 +181,10 @@ impl ProxySession {
                     write_answer(&self.thread, &one.request, &one.format, one.answer, out);
                 });
                 let has_more = has_more_input || self.has_backlog || matches!(then, Next::Body(_));
+                let was_hurried = self.is_overdue && self.began < self.hurries_until;
+                if has_failed && !was_hurried {
+                    self.hurries_until = self.thread.client().now() + self.thread.deadline();
+                }
                 // A client that never pauses gets the usual time again once a whole read has succeeded.
                 let stays_overdue = self.is_overdue && (has_more_input || !has_waited);
                 self.is_overdue = has_more && (stays_overdue || has_failed);
