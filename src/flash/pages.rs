@@ -99,10 +99,13 @@ pub enum PageTask {
     Expire,
     /// Rewrite all of them, because most of the page is dead.
     Compact,
-    /// Evict them, except for those that were used after this time.
+    /// Evict them, except for those that were used lately.
     Evict {
-        /// Half of the pages are older than that.
+        /// Values stay if they were written or read again and again after this. Half of the pages are older.
         keep_after_ms: u64,
+        /// Values that were only read once or twice need a read after this. Otherwise one pass over old values would push
+        /// out younger ones. An eighth of the pages is newer.
+        rarely_read_after_ms: u64,
     },
     /// Read them, because a value nearby was corrupt. The page stays.
     Check,
@@ -401,6 +404,7 @@ impl PageTable {
         let mut ages: Vec<_> = pages.clone().map(Page::age).collect();
         let count = ages.len();
         let (keep_after_ms, _) = *ages.select_nth_unstable(count / 2).1;
+        let (rarely_read_after_ms, _) = *ages.select_nth_unstable(count * 7 / 8).1;
         let doomed = *ages.select_nth_unstable(count / DOOMED_PART).1;
         // Half a page of the budget is left for values that are still being read. They earn more hits.
         let affordable = self.budget_bytes - self.page_bytes as i64 / 2;
@@ -413,7 +417,7 @@ impl PageTable {
         };
         Some(match pages.filter(is_worth_it).min_by_key(|page| page.live_bytes) {
             Some(sparse) => (sparse.start, PageTask::Compact),
-            None => (oldest.start, PageTask::Evict { keep_after_ms }),
+            None => (oldest.start, PageTask::Evict { keep_after_ms, rarely_read_after_ms }),
         })
     }
 
@@ -578,7 +582,7 @@ mod tests {
     #[test]
     fn a_page_whose_compaction_has_failed_is_not_compacted_again() {
         let mut table = PageTable::with_pages(PAGE_BYTES_MIN, 64);
-        let half = PAGE_BYTES_MIN as usize / 2;
+        let half = PAGE_BYTES_MIN as usize / 2 - crate::CHECKSUM_BYTES;
         let mut append = |tag| {
             let label = ValueLabel { tag, used_ms: tag, expires_ms: u64::MAX };
             let extent = table.allocate(half, label, ValueOrigin::Memory, 0).unwrap();

@@ -6,6 +6,7 @@
 
 use super::{FlashLoad, StoreFlash};
 use crate::index::PREFETCH_MAX;
+use crate::log::record::USES_MAX;
 use ringcached_flash::{DiskPriority, PageJob, PageTask, PageValue};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::KeyHash;
@@ -126,13 +127,14 @@ impl StoreFlash<'_> {
             if task == PageTask::Expire {
                 return ValueVerdict::Settled;
             }
-            if let PageTask::Evict { keep_after_ms } = task
-                && !(has_time
-                    && shared.flash_label(live.hash, live.record).used_ms > keep_after_ms
-                    && self.log.may_rescue())
-            {
-                log.evict(shared, live, queue);
-                return ValueVerdict::Settled;
+            if let PageTask::Evict { keep_after_ms, rarely_read_after_ms } = task {
+                let is_rarely_read = live.record.is_fetched() && live.record.uses() < USES_MAX;
+                let after_ms = if is_rarely_read { rarely_read_after_ms } else { keep_after_ms };
+                let is_recent = shared.flash_label(live.hash, live.record).used_ms > after_ms;
+                if !(has_time && is_recent && self.log.may_rescue()) {
+                    log.evict(shared, live, queue);
+                    return ValueVerdict::Settled;
+                }
             }
             let load =
                 self.load(live.hash, &shared.stored_item(live.record), DiskPriority::Background, 0);
