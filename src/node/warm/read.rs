@@ -325,10 +325,15 @@ impl<'a, R: Read> Reading<'a, R> {
             (Some(extent), None) => {
                 self.read_in.without_flash += is_item;
                 // An item that is left out counts as evicted, so no sync would bring it back. A stub is refilled.
-                let Some(flash) = self.store.flash().filter(|_| self.wanted.joins) else {
-                    return forget();
-                };
-                flash.restore(key, now, &copied, Extent { position: Extent::NOWHERE, ..extent })
+                match self.store.flash() {
+                    Some(flash) if self.wanted.joins => flash.restore(
+                        key,
+                        now,
+                        &copied,
+                        Extent { position: Extent::NOWHERE, ..extent },
+                    ),
+                    _ => return forget(),
+                }
             }
         };
         match outcome {
