@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use ringcached_connections::{BUDGET_STEP_BYTES, Output, Pressure, Reserved};
 use ringcached_delivery::{ReplyRoom, RequestAnswer, RequestSet, Value};
-use ringcached_protocol::item::{Failure, Request, Response, Timestamp};
+use ringcached_protocol::item::{Failure, Op, Request, Response, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_ring::KeyHash;
 use std::fmt;
@@ -63,6 +63,7 @@ pub struct HeldBatch<S = ()> {
     /// A bit for the hash of each key, so that most other keys need no search.
     key_bits: u128,
     has_writes: bool,
+    rewrites: usize,
     /// The memory that the requests take while the sender has them.
     sent_bytes: usize,
     stage: BatchStage,
@@ -133,6 +134,7 @@ impl<S: Default> HeldBatch<S> {
         self.written = (0, 0);
         self.key_bits = 0;
         self.has_writes = false;
+        self.rewrites = 0;
         self.window_memory = None;
         is_small
     }
@@ -164,12 +166,22 @@ impl<S: Default> HeldBatch<S> {
         self.has_writes
     }
 
+    /// The number of writes that may cost as much as a large value, however short they are, because the replicas get
+    /// the item that they leave. A counter is never large.
+    #[inline]
+    #[must_use]
+    pub fn rewrites(&self) -> usize {
+        self.rewrites
+    }
+
     /// Whether further requests belong in the next batch.
     #[inline]
     #[must_use]
-    pub fn is_full(&self, pressure: Pressure) -> bool {
+    pub fn is_full(&self, pressure: Pressure, rewrites_max: usize) -> bool {
         let bytes = self.requests.payload_bytes() + self.local_replies.len();
-        if pressure == Pressure::None {
+        if self.rewrites >= rewrites_max {
+            true
+        } else if pressure == Pressure::None {
             self.places.len() >= REQUESTS_HIGH || bytes >= BYTES_HIGH
         } else {
             self.places.len() >= REQUESTS_UNDER_PRESSURE || bytes >= BUDGET_STEP_BYTES
@@ -213,6 +225,9 @@ impl<S: Default> HeldBatch<S> {
         });
         let writes = !request.never_writes();
         self.has_writes |= writes;
+        if writes && request.op.builds_on_old_value() && !request.reads() {
+            self.rewrites += usize::from(!matches!(request.op, Op::Arithmetic(_)));
+        }
         self.key_bits |= bit_of(request.key.hash);
         self.places.push(ReplyPlace {
             at,

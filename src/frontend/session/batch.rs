@@ -40,6 +40,7 @@ pub(super) struct RequestBatch<'a> {
     is_clustered: bool,
     pressure: Pressure,
     output_bytes_high: usize,
+    rewrites_max: usize,
     /// The deadline of the proxy that has sent the requests.
     relayed_until: Option<Timestamp>,
     /// None as long as every reply is final.
@@ -64,6 +65,7 @@ impl<'a> RequestBatch<'a> {
             } else {
                 OUTPUT_BYTES_HIGH
             },
+            rewrites_max: usize::MAX,
             relayed_until: None,
             unfinished: None,
         }
@@ -375,6 +377,12 @@ impl<'a> RequestBatch<'a> {
         });
     }
 
+    /// Has the batch end after this many [rewrites](ringcached_pipeline::HeldBatch::rewrites). A proxy does that itself.
+    #[inline]
+    pub(super) fn limit_rewrites(&mut self, rewrites_max: usize) {
+        self.rewrites_max = rewrites_max;
+    }
+
     /// Refuses all writes, even on a node that is alone.
     #[cold]
     pub(super) fn refuse_writes(&mut self) {
@@ -392,10 +400,9 @@ impl<'a> RequestBatch<'a> {
     #[inline]
     pub(super) fn is_full(&self, out: &Output) -> bool {
         out.len() >= self.output_bytes_high
-            || self
-                .unfinished
-                .as_ref()
-                .is_some_and(|unfinished| unfinished.requests().is_full(self.pressure))
+            || self.unfinished.as_ref().is_some_and(|unfinished| {
+                unfinished.requests().is_full(self.pressure, self.rewrites_max)
+            })
     }
 
     /// Sends the deferred requests, and returns the batch if there are any.

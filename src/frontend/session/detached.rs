@@ -3,13 +3,13 @@
 use super::mux::{MuxPlace, MuxSession};
 use super::{InputState, Unfinished};
 use ringcached_connections::Pressure;
-use ringcached_pipeline::{LateWrites, RequestReader};
+use ringcached_pipeline::{LateWrites, Pacing, RequestReader};
 
 /// An [`InputState`] without waiting batches, which belong to their thread.
 pub(super) struct DetachedSession {
     reader: RequestReader,
     limits_version: u16,
-    is_overdue: bool,
+    pacing: Pacing,
     late: LateWrites,
     unfinished: Option<Unfinished<MuxPlace>>,
 }
@@ -20,7 +20,7 @@ impl DetachedSession {
         let InputState {
             reader,
             limits_version,
-            is_overdue,
+            pacing,
             is_held: _,
             pressure: _,
             late,
@@ -29,7 +29,7 @@ impl DetachedSession {
         } = std::mem::take(state);
         debug_assert!(waiting.is_none(), "its replies would be lost");
         let unfinished = unfinished.map(|request| request.map_mux(|mux| mux.into_place()));
-        Self { reader, limits_version, is_overdue, late, unfinished }
+        Self { reader, limits_version, pacing, late, unfinished }
     }
 
     pub(super) fn into_state(self) -> InputState {
@@ -37,7 +37,7 @@ impl DetachedSession {
         InputState {
             reader: self.reader,
             limits_version: self.limits_version,
-            is_overdue: self.is_overdue,
+            pacing: self.pacing,
             is_held: false,
             pressure: Pressure::None,
             late: self.late,

@@ -26,8 +26,7 @@ use ringcached_connections::{
     ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause, Pressure, Progress,
     SocketState,
 };
-use ringcached_delivery::BatchPace;
-use ringcached_pipeline::{LateWrites, RequestReader};
+use ringcached_pipeline::{LateWrites, Pacing, RequestReader};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_protocol::memcache::Protocol;
 use ringcached_protocol::mux::{MuxFrame, MuxRequest};
@@ -57,8 +56,7 @@ struct InputState {
     reader: RequestReader,
     /// The version of the rate limits that the gate knows.
     limits_version: u16,
-    /// The input that is left arrived with a batch that has run into its deadline.
-    is_overdue: bool,
+    pacing: Pacing,
     /// The input waits, because this node may have been cut off.
     is_held: bool,
     pressure: Pressure,
@@ -186,6 +184,7 @@ impl ConnectionHandler for Session {
         } else {
             let timer = BatchTimer::start(client);
             let mut batch = RequestBatch::new(client, state.pressure);
+            batch.limit_rewrites(state.pacing.rewrites_max());
             state.refuse_late_writes(&mut batch);
             let requests = state.reader.requests_in(input);
             let Progress { used, next } = if state.unfinished.is_some() {
@@ -196,7 +195,9 @@ impl ConnectionHandler for Session {
             };
             let then = state.end_batch(batch, timer, requests, next, out);
             let has_input_left = next == Next::Write && used < input.len();
-            state.is_overdue &= has_input_left;
+            if !has_input_left {
+                state.pacing.catch_up();
+            }
             state.late.end_batch(has_input_left);
             Progress { used, next: then }
         };
@@ -378,8 +379,7 @@ impl InputState {
         next: Next,
         out: &mut Output,
     ) -> Next {
-        let pace = if self.is_overdue { BatchPace::Overdue } else { BatchPace::Usual };
-        let Some(mut waiting) = batch.end(pace) else {
+        let Some(mut waiting) = batch.end(self.pacing.pace()) else {
             timer.finish(self.reader.protocol(), requests);
             return next;
         };
@@ -396,7 +396,11 @@ impl InputState {
             ControlFlow::Continue(next) => return next,
             ControlFlow::Break(next) => next,
         };
-        self.is_overdue |= waiting.has_timed_out() && !rest.is_empty();
+        let deadline = Duration::from_millis(client.worker().rpc().deadline_ms());
+        self.pacing.record(waiting.report(client.now()), deadline);
+        if rest.is_empty() {
+            self.pacing.catch_up();
+        }
         if let Some(waiting) = self.waiting.take() {
             waiting.recycle(client);
         }

@@ -341,6 +341,21 @@ fn batches_are_small_when_memory_is_short() {
 }
 
 #[test]
+fn a_pipeline_of_writes_that_may_copy_large_values_begins_with_small_batches() {
+    let first_batch = |request: fn(&str) -> String| {
+        let mut scene = Scene::new(&[ME, OTHER]);
+        let lines: Vec<_> = (100..200).map(|number| request(&number.to_string())).collect();
+        let progress = scene.session.answer(lines.concat().as_bytes(), &mut Output::default());
+        progress.used / lines[0].len()
+    };
+    assert_eq!(first_batch(|key| format!("append {key} 0 0 1\r\nx\r\n")), 2);
+    assert_eq!(first_batch(|key| format!("touch {key} 60\r\n")), 2);
+    assert_eq!(first_batch(|key| format!("gat 60 {key}\r\n")), 2);
+    assert_eq!(first_batch(|key| format!("incr {key} 1\r\n")), 100);
+    assert_eq!(first_batch(|key| format!("set {key} 0 0 1\r\nx\r\n")), 100);
+}
+
+#[test]
 fn a_postponed_write_waits_for_its_turn() {
     let mut scene = Scene::new(&[ME]);
     scene.send(&format!("set k 0 0 10000\r\n{}\r\n", "x".repeat(10_000)));

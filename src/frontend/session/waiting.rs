@@ -5,7 +5,7 @@ use super::client::ClientContext;
 use super::timing::WaitTimer;
 use crate::forward::{BatchTerms, Forwarding, RouteState};
 use ringcached_connections::{Next, Output};
-use ringcached_pipeline::{HeldBatch, RepliesWritten};
+use ringcached_pipeline::{BatchReport, HeldBatch, RepliesWritten};
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use std::cell::RefCell;
@@ -167,9 +167,15 @@ impl WaitingBatch {
         self.then == Next::Close
     }
 
-    pub(super) fn has_timed_out(&self) -> bool {
-        self.forwarding.has_timed_out()
-            || self.flush.as_ref().is_some_and(|flush| flush.result == Poll::Ready(false))
+    /// How the batch has gone, once it is over.
+    #[inline]
+    pub(super) fn report(&self, now: Timestamp) -> BatchReport {
+        BatchReport {
+            elapsed: now.since(self.requests.now()),
+            rewrites: self.requests.rewrites(),
+            has_failed: self.forwarding.has_timed_out()
+                || self.flush.as_ref().is_some_and(|flush| flush.result == Poll::Ready(false)),
+        }
     }
 
     /// Bytes of memory that the batch takes. Large values of this node count only when they are

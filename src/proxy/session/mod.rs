@@ -16,7 +16,9 @@ use ringcached_connections::{
     Pressure, Progress, SocketState,
 };
 use ringcached_delivery::{BatchPace, RequestAnswer};
-use ringcached_pipeline::{HeldBatch, InputPosition, LateWrites, RepliesWritten, RequestReader};
+use ringcached_pipeline::{
+    BatchReport, HeldBatch, InputPosition, LateWrites, Pacing, RepliesWritten, RequestReader,
+};
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Op, Timestamp, Wanted};
 use ringcached_telemetry::{Clock, Counters, RecentRequesters};
 use sender::{ProxySender, write_answer};
@@ -40,10 +42,7 @@ pub struct ProxySession {
     presence: ClientPresence,
     /// When the last batch or command began.
     began: Timestamp,
-    /// Whether the input that is left has waited for a batch that failed.
-    is_overdue: bool,
-    /// Overdue input gets less time until then. Without this end, requests that need more would keep each other overdue.
-    hurries_until: Timestamp,
+    pacing: Pacing,
     /// Whether the socket has input that may have waited for long.
     has_backlog: bool,
     /// The head of a write whose large value is still to arrive.
@@ -72,7 +71,7 @@ struct DetachedProxySession {
     reader: RequestReader,
     late: LateWrites,
     presence: ClientPresence,
-    is_overdue: bool,
+    pacing: Pacing,
     has_backlog: bool,
     large_head: Option<Vec<u8>>,
 }
@@ -109,8 +108,7 @@ impl ProxySession {
             late: LateWrites::default(),
             presence: ClientPresence::Connected,
             began: Timestamp::default(),
-            is_overdue: false,
-            hurries_until: Timestamp::default(),
+            pacing: Pacing::default(),
             has_backlog: false,
             large_head: None,
             awaited: AwaitedReply::None,
@@ -136,6 +134,7 @@ impl ProxySession {
             application: Application::new(&self.thread, self.connection.as_deref()),
             batch: &mut batch,
             pressure: self.pressure,
+            rewrites_max: self.pacing.rewrites_max(),
             refuses_writes: self.late.are_refused(),
             is_client_gone: self.presence == ClientPresence::Gone,
             large_head: &mut self.large_head,
@@ -151,9 +150,7 @@ impl ProxySession {
         if self.presence == ClientPresence::Gone {
             *batch = HeldBatch::default();
         }
-        let is_hurried = self.is_overdue && now < self.hurries_until;
-        let pace = if is_hurried { BatchPace::Overdue } else { BatchPace::Usual };
-        let mut sender = ProxySender::new(&self.thread, pace);
+        let mut sender = ProxySender::new(&self.thread, self.pacing.pace());
         batch.send(&mut sender);
         self.late.end_batch(next == Next::Write);
         self.awaited = AwaitedReply::Batch(batch, sender, next);
@@ -181,13 +178,13 @@ impl ProxySession {
                     write_answer(&self.thread, &one.request, &one.format, one.answer, out);
                 });
                 let has_more = has_more_input || self.has_backlog || matches!(then, Next::Body(_));
-                let was_hurried = self.is_overdue && self.began < self.hurries_until;
-                if has_failed && !was_hurried {
-                    self.hurries_until = self.thread.client().now() + self.thread.deadline();
+                let elapsed = self.thread.client().now().since(self.began);
+                let report = BatchReport { elapsed, rewrites: batch.rewrites(), has_failed };
+                self.pacing.record(report, self.thread.deadline());
+                // A client that never pauses has caught up once a whole read has succeeded.
+                if !has_more || has_waited && !has_failed && !has_more_input {
+                    self.pacing.catch_up();
                 }
-                // A client that never pauses gets the usual time again once a whole read has succeeded.
-                let stays_overdue = self.is_overdue && (has_more_input || !has_waited);
-                self.is_overdue = has_more && (stays_overdue || has_failed);
                 if written == RepliesWritten::Some {
                     return Next::Write;
                 }
@@ -230,7 +227,7 @@ impl ConnectionHandler for ProxySession {
         let now = self.thread.client().now();
         let is_slow = matches!(self.awaited, AwaitedReply::Batch(..))
             && self.thread.is_long(now.since(self.began));
-        if self.thread.is_behind(now) || is_slow || self.is_overdue || self.has_backlog {
+        if self.thread.is_behind(now) || is_slow || self.pacing.is_overdue() || self.has_backlog {
             let SocketState { has_input, has_hung_up } = look();
             self.has_backlog = has_input;
             if has_hung_up {
@@ -371,7 +368,7 @@ impl ConnectionHandler for ProxySession {
             reader: std::mem::take(&mut self.reader),
             late: self.late,
             presence: self.presence,
-            is_overdue: self.is_overdue,
+            pacing: self.pacing,
             has_backlog: self.has_backlog,
             large_head: self.large_head.take(),
         }))
@@ -383,7 +380,7 @@ impl ConnectionHandler for ProxySession {
         self.reader = session.reader;
         self.late = session.late;
         self.presence = session.presence;
-        self.is_overdue = session.is_overdue;
+        self.pacing = session.pacing;
         self.has_backlog = session.has_backlog;
         self.large_head = session.large_head;
     }
