@@ -69,10 +69,12 @@ impl Dispatch {
             let Some(attempt) = batch.begin_attempt(at.number, clock.earliest(now)) else {
                 continue;
             };
-            self.counts.reads_hedged += u64::from(attempt == Attempt::Read { is_repeated: true });
-            self.counts.writes_retried +=
-                u64::from(matches!(attempt, Attempt::Write(tag) if tag.attempt.is_retry()));
             let requests = batch.requests();
+            // The postponed value of a `gat` is fetched by a retry, although its outcome is known.
+            let is_fetch = matches!(requests.room(at.number), ReplyRoom::Reserved(_));
+            let is_retry = matches!(attempt, Attempt::Write(tag) if tag.attempt.is_retry());
+            self.counts.writes_retried += u64::from(is_retry && !is_fetch);
+            self.counts.reads_hedged += u64::from(attempt == Attempt::Read { is_repeated: true });
             let request = batch.request_to_send(at.number);
             let room = room_of(&request, requests.room(at.number), now);
             let shared_bytes = match room {

@@ -799,6 +799,22 @@ fn a_successor_removes_the_keys_of_the_writes_that_were_cut_short() {
 }
 
 #[test]
+fn fetching_the_postponed_value_of_a_write_does_not_count_as_a_retry() {
+    let mut rig = Rig::new();
+    let slot = rig.submit("gat 60 k\r\n");
+    let first = rig.arrival();
+    rig.reply(first, MuxResult::Postponed { value_len: 2000 });
+    let Poll::Ready(mut requests) = rig.dispatch.poll_batch(slot, Waker::noop()) else {
+        panic!("the caller has to make room");
+    };
+    requests.reopen(0, 2000);
+    rig.dispatch.submit(requests, BatchPace::Usual, rig.now);
+    rig.carry();
+    assert!(rig.arrival().write.unwrap().attempt.is_retry(), "it must not be executed twice");
+    assert_eq!(rig.dispatch.counts().writes_retried, 0);
+}
+
+#[test]
 fn a_reply_to_no_request_is_invalid() {
     let Rig { mut dispatch, now, .. } = Rig::new();
     let mut frame = Vec::new();
