@@ -304,6 +304,11 @@ impl StoreShared {
             || self.may_be_dropped(record.version()) && self.is_hidden_or_dropped(record)
     }
 
+    /// Whether a walk shows the record: it is neither dead nor [expired](Self::is_expired).
+    pub(crate) fn is_visible(&self, record: Record<'_>, now: Timestamp) -> bool {
+        !record.is_dead() && !self.is_expired(record, now)
+    }
+
     /// Whether no reader is ever going to see the item again.
     #[inline]
     pub(crate) fn is_garbage(&self, record: Record<'_>, now: Timestamp) -> bool {

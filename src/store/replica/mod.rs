@@ -20,7 +20,7 @@ use crate::replica::merge::{CopySource, MergeOutcome};
 use crate::state::Store;
 use crate::stripe::{StoreRequest, WriteOrigin};
 use crate::values::found::StoredItem;
-use crate::walk::{FullWalk, WALK_ITEMS};
+use crate::walk::FullWalk;
 use ringcached_protocol::item::{HashedKey, Key, ReplicatedItem, Timestamp, Version};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Locked;
@@ -226,24 +226,13 @@ impl<'a> StoreReplica<'a> {
                 heads.follow(extent) && shared.flash.iter().all(|flash| flash.has(extent))
             })
         };
-        self.store.advance_walk(walk, |from| {
-            let listed = self.store.with_locked_segment(from.segment, |log, segment| {
-                let mut at = from.within(segment);
-                for _ in 0..WALK_ITEMS {
-                    if at.word >= segment.filled() {
-                        break;
-                    }
-                    let record = Record::at(segment, at.word);
-                    if !was_shown(record)
-                        && let Some(live) = LiveRecord::at(shared, at.segment, segment, at.word)
-                    {
-                        self.list_record(log, live, now, &mut visit);
-                    }
-                    at.word += record.words() as u32;
-                }
-                (at, (at.word < segment.filled()).then_some(at))
-            });
-            listed.unwrap_or((from, None))
+        self.store.advance_walk(walk, |log, segment, place, record| {
+            if !was_shown(record)
+                && let Some(live) = LiveRecord::at(shared, place.segment, segment, place.word)
+            {
+                self.list_record(log, live, now, &mut visit);
+            }
+            true
         })
     }
 

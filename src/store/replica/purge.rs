@@ -4,12 +4,9 @@
 //! back. Other nodes have the purged items or newer ones, so a purge leaves no tombstones and counts
 //! in no statistics.
 
-use crate::log::RecordLog;
-use crate::log::arena::{Place, Segment};
-use crate::log::record::Record;
 use crate::replica::retired::DropReason;
-use crate::state::{Store, WalkPosition};
-use crate::walk::{FullWalk, WALK_ITEMS};
+use crate::state::Store;
+use crate::walk::FullWalk;
 use ringcached_protocol::item::Version;
 
 /// The result of one step of a purge.
@@ -65,22 +62,14 @@ impl StoreRetirement<'_> {
     /// Retires the present items whose keys have these [fingerprints](ringcached_ring::KeyHash::fingerprint)
     /// or prefixes.
     pub fn retire_keys(self, fingerprints: &[u32], prefixes: &[Box<[u8]>]) {
-        self.store.shared.retired.add_keys(
-            None,
-            fingerprints,
-            prefixes,
-            self.store.versions().present_fence(),
-        );
+        let up_to = self.store.versions().present_fence();
+        self.store.shared.retired.add_keys(None, fingerprints, prefixes, up_to);
     }
 
     /// Like [`Self::retire_keys`], but only in these slots, which are in order.
     pub fn retire_keys_in(self, slots: Vec<u32>, fingerprints: &[u32]) {
-        self.store.shared.retired.add_keys(
-            Some(slots.into()),
-            fingerprints,
-            &[],
-            self.store.versions().present_fence(),
-        );
+        let up_to = self.store.versions().present_fence();
+        self.store.shared.retired.add_keys(Some(slots.into()), fingerprints, &[], up_to);
     }
 
     /// Hides the items of each slot up to its version in this list, and shows all others again. Only
@@ -107,51 +96,23 @@ impl StoreRetirement<'_> {
     ///
     /// The walk reaches every item that exists from its beginning to its end.
     pub fn purge(self, walk: &mut FullWalk) -> Purged {
-        let mut items = 0;
-        let more = self.store.advance_walk(walk, |from| {
-            let (reached, next, removed) = self.purge_segment(from);
-            items = removed;
-            (reached, next)
-        });
-        Purged { more, items }
-    }
-
-    /// Purges part of a segment. Returns the position it reached, where to continue in the segment,
-    /// and how many items it removed.
-    fn purge_segment(self, from: WalkPosition) -> (WalkPosition, Option<WalkPosition>, usize) {
-        let purged = self.store.with_locked_segment(from.segment, |log, segment| {
-            let from = from.within(segment);
-            let place = Place::new(from.segment, from.word);
-            let (word, removed) = self.purge_records(log, segment, place);
-            let reached = WalkPosition { word, ..from };
-            (reached, (word < segment.filled()).then_some(reached), removed)
-        });
-        purged.unwrap_or((from, None, 0))
-    }
-
-    /// Removes the retired items among some records of a segment, starting at `from`.
-    /// Returns the word it reached, and how many items it removed.
-    fn purge_records(self, log: &mut RecordLog, segment: &Segment, from: Place) -> (u32, usize) {
         let shared = &self.store.shared;
-        let mut place = from;
-        let mut removed = 0;
-        let large_bytes_min = log.large_bytes().saturating_sub(LARGE_BYTES_PER_STEP);
-        for _ in 0..WALK_ITEMS {
-            if place.word >= segment.filled() || log.large_bytes() < large_bytes_min {
-                break;
-            }
-            let record = Record::at(segment, place.word);
+        let mut items = 0;
+        let mut freed_bytes = 0;
+        let more = self.store.advance_walk(walk, |log, _, place, record| {
             if !record.is_dead()
                 && let Some(cause) = shared.retired_by(record)
             {
                 if !record.is_tombstone() {
                     shared.retired.count(cause);
                 }
+                let large_bytes = log.large_bytes();
                 log.remove(shared, shared.hash(record), place);
-                removed += 1;
+                freed_bytes += large_bytes - log.large_bytes();
+                items += 1;
             }
-            place.word += record.words() as u32;
-        }
-        (place.word, removed)
+            freed_bytes <= LARGE_BYTES_PER_STEP
+        });
+        Purged { more, items }
     }
 }

@@ -3,9 +3,8 @@
 //! Each segment knows a length that none of its values exceeds, so a search looks only into the
 //! segments that may hold one of the largest.
 
-use crate::log::record::{KeyRoom, Record};
+use crate::log::record::KeyRoom;
 use crate::state::{Store, WalkPosition};
-use crate::walk::WALK_ITEMS;
 use ringcached_protocol::item::Timestamp;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::atomic::Ordering;
@@ -67,44 +66,31 @@ impl Store {
             if !largest.admits(u64::from(len_max)) {
                 break;
             }
-            let mut from = Some(WalkPosition { segment, ..WalkPosition::default() });
-            while let Some(at) = from {
-                from = self.search_segment(at, &mut largest, now);
+            let mut at = WalkPosition { segment, ..WalkPosition::default() };
+            let mut has_more = true;
+            while has_more {
+                has_more = self.search(&mut at, &mut largest, now);
                 thread::sleep(STEP_PAUSE);
             }
         }
         largest.items.into_iter().rev().map(|(len, key)| (key, len)).collect()
     }
 
-    /// Searches some records of a segment. Returns where to continue in it.
-    fn search_segment(
-        &self,
-        from: WalkPosition,
-        largest: &mut LargestItems,
-        now: Timestamp,
-    ) -> Option<WalkPosition> {
-        self.with_locked_segment(from.segment, |_, segment| {
-            let mut from = from.within(segment);
-            if from.word == 0 {
+    /// Searches some records of a segment. Returns whether it has more.
+    fn search(&self, at: &mut WalkPosition, largest: &mut LargestItems, now: Timestamp) -> bool {
+        self.walk_segment(at, |_, segment, place, record| {
+            if place.word == 0 {
                 // Each live record raises it again.
                 segment.value_len_max.store(0, Ordering::Relaxed);
             }
-            for _ in 0..WALK_ITEMS {
-                if from.word >= segment.filled() {
-                    return None;
-                }
-                let record = Record::at(segment, from.word);
-                from.word += record.words() as u32;
-                if record.is_dead() || self.shared.is_expired(record, now) {
-                    continue;
-                }
+            if self.shared.is_visible(record, now) {
                 let len = record.value_len();
                 segment.cover_value_len(len);
                 if largest.admits(len as u64) {
                     largest.add(len as u64, record.key(&mut KeyRoom::new()).bytes());
                 }
             }
-            Some(from)
-        })?
+            true
+        })
     }
 }

@@ -4,6 +4,8 @@ mod crawl;
 mod key_pages;
 mod largest;
 
+use crate::log::RecordLog;
+use crate::log::arena::{Place, Segment};
 use crate::log::record::{KeyRoom, Record};
 use crate::state::{Store, WalkPosition};
 use crate::values::found::StoredItem;
@@ -11,7 +13,7 @@ use ringcached_flash::{Flash, PageValue, StreamHeads};
 use ringcached_protocol::item::{Key, Timestamp};
 
 /// Maximum items that one step of a walk visits, with their stripe locked.
-pub(crate) const WALK_ITEMS: usize = 500;
+const WALK_ITEMS: usize = 500;
 
 /// The state of a walk that misses no item which exists from its beginning to its end, even if
 /// items move meanwhile.
@@ -99,21 +101,20 @@ impl Store {
     /// or not at all; [`Store::walk_all`] misses none.
     pub fn walk(
         &self,
-        from: WalkPosition,
+        mut from: WalkPosition,
         now: Timestamp,
         mut visit: impl FnMut(Key<'_>, &StoredItem<'_>),
     ) -> Option<WalkPosition> {
         if from.segment >= self.shared.arena.numbers() {
             return None;
         }
-        let visit = |key: Key<'_>, found: &StoredItem<'_>| {
-            if !found.is_tombstone() {
-                visit(key, found);
+        let has_more = self.walk_segment(&mut from, |_, _, _, record| {
+            if self.shared.is_visible(record, now) && !record.is_tombstone() {
+                visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record));
             }
             true
-        };
-        let from = self.walk_segment(from, now, visit);
-        Some(from.1.unwrap_or(from.0.next()))
+        });
+        Some(if has_more { from } else { from.next() })
     }
 
     /// Shows some items and tombstones, continuing where the last call with this walk stopped.
@@ -122,9 +123,12 @@ impl Store {
         &self,
         walk: &mut FullWalk,
         now: Timestamp,
-        visit: impl FnMut(Key<'_>, &StoredItem<'_>) -> bool,
+        mut visit: impl FnMut(Key<'_>, &StoredItem<'_>) -> bool,
     ) -> bool {
-        self.advance_walk(walk, |from| self.walk_segment(from, now, visit))
+        self.advance_walk(walk, |_, _, _, record| {
+            !self.shared.is_visible(record, now)
+                || visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record))
+        })
     }
 
     /// Progress of a full walk, from 0 to 1. Further rounds for moved items do not count.
@@ -142,12 +146,11 @@ impl Store {
         (passed / segments).clamp(0.0, 1.0)
     }
 
-    /// Advances a full walk by one step. `scan` returns the position it reached, and where to
-    /// continue in the same segment. Returns whether there are more to look at.
+    /// Advances a full walk by one [step](Self::walk_segment). Returns whether there are more to look at.
     pub(crate) fn advance_walk(
         &self,
         walk: &mut FullWalk,
-        scan: impl FnOnce(WalkPosition) -> (WalkPosition, Option<WalkPosition>),
+        visit: impl FnMut(&mut RecordLog, &Segment, Place, Record<'_>) -> bool,
     ) -> bool {
         if walk.segment >= self.shared.arena.numbers() {
             let moved = self.shared.moved();
@@ -165,10 +168,10 @@ impl Store {
         if walk.positions.len() <= number {
             walk.positions.resize(number + 1, WalkPosition::default());
         }
-        let from = WalkPosition { segment, ..walk.positions[number] };
-        let (reached, next) = scan(from);
-        walk.positions[number] = reached;
-        walk.segment += u32::from(next.is_none());
+        let position = &mut walk.positions[number];
+        position.segment = segment;
+        let has_more = self.walk_segment(position, visit);
+        walk.segment += u32::from(!has_more);
         true
     }
 
@@ -188,31 +191,28 @@ impl Store {
         (order.into_iter().map(|(_, number)| number).collect(), in_memory as u32)
     }
 
-    /// Shows some items of a segment. Returns the position it reached, and where to continue in the
-    /// segment.
+    /// Shows some records of a segment, dead ones included, and moves the position past them. `visit` runs under
+    /// the lock of their stripe, and returns whether the step should continue. Returns whether the segment has more.
     fn walk_segment(
         &self,
-        from: WalkPosition,
-        now: Timestamp,
-        mut visit: impl FnMut(Key<'_>, &StoredItem<'_>) -> bool,
-    ) -> (WalkPosition, Option<WalkPosition>) {
-        let walked = self.with_locked_segment(from.segment, |_, segment| {
-            let mut from = from.within(segment);
+        at: &mut WalkPosition,
+        mut visit: impl FnMut(&mut RecordLog, &Segment, Place, Record<'_>) -> bool,
+    ) -> bool {
+        let has_more = self.with_locked_segment(at.segment, |log, segment| {
+            *at = at.within(segment);
             for _ in 0..WALK_ITEMS {
-                if from.word >= segment.filled() {
-                    return (from, None);
+                if at.word >= segment.filled() {
+                    break;
                 }
-                let record = Record::at(segment, from.word);
-                from.word += record.words() as u32;
-                if !record.is_dead()
-                    && !self.shared.is_expired(record, now)
-                    && !visit(record.key(&mut KeyRoom::new()), &self.shared.stored_item(record))
-                {
+                let place = Place::new(at.segment, at.word);
+                let record = Record::at(segment, at.word);
+                at.word += record.words() as u32;
+                if !visit(log, segment, place, record) {
                     break;
                 }
             }
-            (from, Some(from))
+            at.word < segment.filled()
         });
-        walked.unwrap_or((from, None))
+        has_more == Some(true)
     }
 }
