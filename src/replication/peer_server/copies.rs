@@ -95,6 +95,7 @@ impl CopyReceiver {
             current_until: Version(message.current_until),
             has_current_expiry: !self.worker.router().is_syncing(link.node()),
             is_transfer: message.is_transfer,
+            lacks_value: false,
         };
         let mut hashes = SmallVec::<_, PREFETCH_MAX>::new();
         let seed = self.worker.router().seed();
@@ -164,8 +165,9 @@ impl CopyReceiver {
         }
         let cause = item.body.map_or(CopyCause::Later, |body| body.cause);
         let has_current_expiry = source.has_current_expiry && cause != CopyCause::Write;
-        let source = CopySource { has_current_expiry, ..source };
-        match executor.merge(key, placed, &to_replicated_item(item, now), source, cause) {
+        let lacks_value = cause == CopyCause::TouchOnFlash;
+        let source = CopySource { has_current_expiry, lacks_value, ..source };
+        match executor.merge(key, placed, &to_replicated_item(item, now), source) {
             Some(MergeOutcome::Stored | MergeOutcome::Outdated) => CopyOutcome::Accepted,
             Some(MergeOutcome::Late) => CopyOutcome::Late,
             Some(MergeOutcome::NoRoom) => CopyOutcome::NoRoom,

@@ -22,7 +22,7 @@ use ringcached_store::{
     Precedent, ReadMode, SharedValue, StoreFlash, StoredItem, WorkerStore,
 };
 use ringcached_telemetry::SampledOp;
-use ringcached_wire::{CopyCause, QueuedChange, Role, WriteAttempt, WriteTag};
+use ringcached_wire::{QueuedChange, Role, WriteAttempt, WriteTag};
 use std::cell::Cell;
 
 /// Seconds by which the expiries of two copies may differ although no `touch` was missed. Each node
@@ -354,17 +354,12 @@ impl<'a> Executor<'a> {
         placed: &PlacedKey,
         copied: &ReplicatedItem<'_>,
         source: CopySource,
-        cause: CopyCause,
     ) -> Option<MergeOutcome> {
         let Worker { router, store, .. } = self.worker;
         if !router.receives_writes(placed, router.me()) && router.is_up_to_date(self.now()) {
             return None;
         }
-        let outcome = if cause == CopyCause::TouchOnFlash {
-            store.replica().merge_touch(key, self.now(), copied, source)
-        } else {
-            store.replica().merge_from(key, self.now(), copied, source)
-        };
+        let outcome = store.replica().merge_from(key, self.now(), copied, source);
         // A primary gets newer copies from the other side of a partition, or from a failed primary.
         if router.view(|view| view.primary(placed)) == Some(router.me()) {
             self.invalidate_mirrors(key.hash);

@@ -20,12 +20,19 @@ pub struct CopySource {
     /// Whether it is part of a bulk transfer. If memory is nearly full, such a value goes straight to flash,
     /// so that it pushes nothing out.
     pub is_transfer: bool,
+    /// Whether the copy has come without its value, because a `touch` has not changed that. A store that has another
+    /// value ends up as if it had evicted the item.
+    pub lacks_value: bool,
 }
 
 impl CopySource {
     /// A copy that is known to be current.
-    pub const CURRENT: Self =
-        Self { current_until: Version(u64::MAX), has_current_expiry: true, is_transfer: false };
+    pub const CURRENT: Self = Self {
+        current_until: Version(u64::MAX),
+        has_current_expiry: true,
+        is_transfer: false,
+        lacks_value: false,
+    };
 }
 
 /// What happened to an item that another node sent.

@@ -67,24 +67,11 @@ impl<'a> StoreReplica<'a> {
         let origin = if source.is_transfer { WriteOrigin::Transfer } else { WriteOrigin::Copy };
         let request = StoreRequest { key, now, large_value: None, origin };
         self.store.write(key.hash, now, |stripe| {
-            stripe.merge(&self.store.shared, request, copied, source)
-        })
-    }
-
-    /// Merges a copy that has come without its value, because a `touch` has not changed that. If this store has another
-    /// value, it ends up as if it had evicted the item.
-    #[expect(clippy::must_use_candidate, reason = "it changes the store")]
-    pub fn merge_touch(
-        self,
-        key: HashedKey<'_>,
-        now: Timestamp,
-        copied: &ReplicatedItem<'_>,
-        source: CopySource,
-    ) -> MergeOutcome {
-        self.store.flushes().flush_if_due(now);
-        let request = StoreRequest { key, now, large_value: None, origin: WriteOrigin::Copy };
-        self.store.write(key.hash, now, |stripe| {
-            stripe.merge_touch(&self.store.shared, request, copied, source)
+            if source.lacks_value {
+                stripe.merge_touch(&self.store.shared, request, copied, source)
+            } else {
+                stripe.merge(&self.store.shared, request, copied, source)
+            }
         })
     }
 

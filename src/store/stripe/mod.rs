@@ -680,7 +680,7 @@ impl Stripe {
         outcome
     }
 
-    /// See [`StoreReplica::merge_touch`](crate::StoreReplica::merge_touch).
+    /// Merges a copy that [lacks its value](CopySource::lacks_value).
     pub(crate) fn merge_touch(
         &mut self,
         shared: &StoreShared,

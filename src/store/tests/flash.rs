@@ -323,7 +323,8 @@ fn a_touch_without_its_value_only_applies_to_the_same_write() {
         };
         let expiry = Expiry::after(9, NOW);
         let touched = ReplicatedItem { version: old.version.successor(), expiry, body: Some(body) };
-        rig.cache.store.replica().merge_touch(hashed(key), NOW, &touched, CopySource::CURRENT);
+        let source = CopySource { lacks_value: true, ..CopySource::CURRENT };
+        rig.cache.store.replica().merge_from(hashed(key), NOW, &touched, source);
         assert_eq!(
             meta().map(|new| (new.version, new.expiry)),
             is_kept.then_some((touched.version, expiry))
