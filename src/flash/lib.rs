@@ -451,7 +451,7 @@ impl Flash {
     /// If a second thread does, and so has ended the same write.
     pub fn perform_write(&self, disk: &dyn Disk, blocks: &mut BlockBuffer) -> bool {
         let Some(batch) = self.writes.take_batch() else { return false };
-        let offset = self.pages.locked().offset_of(batch.range().start);
+        let offset = self.pages.locked().offset_of(batch.range.start);
         let offset = offset.expect("a page is not reused before it is written");
         let blocks = batch.fill(blocks, |value, position| self.checksum(value, position));
         let result = disk.write_at(blocks, offset);
@@ -460,13 +460,13 @@ impl Flash {
                 matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
             self.report(if is_full { DiskFault::Full } else { DiskFault::Failing }, Some(error));
         }
-        let is_over = result.is_ok() || batch.is_last_attempt();
+        let is_over = result.is_ok() || batch.is_last_attempt;
         if is_over && result.is_err() {
             batch.extents().for_each(|extent| self.mark_lost(extent));
         }
         self.writes.finish(&batch, result.is_ok());
         if is_over {
-            self.pages.locked().mark_written(batch.range());
+            self.pages.locked().mark_written(batch.range);
         }
         true
     }

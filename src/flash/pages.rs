@@ -123,7 +123,7 @@ impl StreamHeads {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PageTable {
     page_bytes: u64,
     /// In the order of the file.
@@ -144,7 +144,7 @@ pub(crate) struct PageTable {
     reclaimed: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Page {
     start: u64,
     state: PageState,
@@ -164,9 +164,10 @@ struct Page {
     checked_at_tick: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum PageState {
     /// Some of it has yet to be written.
+    #[default]
     Open,
     Full,
     /// Its compaction has failed, so it stays until it is the oldest.
@@ -204,15 +205,8 @@ impl PageTable {
             page_bytes,
             pages: (0..count).map(|_| None).collect(),
             free: (0..count).rev().collect(),
-            places: BTreeMap::new(),
             heads: StreamHeads(std::array::from_fn(stream_start)),
-            budget_bytes: 0,
-            being_freed: 0,
-            unchecked: Vec::new(),
-            overwritten: Vec::new(),
-            opened: 0,
-            evicted: 0,
-            reclaimed: 0,
+            ..Self::default()
         }
     }
 
@@ -271,19 +265,8 @@ impl PageTable {
     fn open_page(&mut self, place: usize, start: u64, state: PageState) {
         self.opened += 1;
         self.places.insert(start, place);
-        self.pages[place] = Some(Page {
-            start,
-            state,
-            entries: Vec::new(),
-            dead_entries: 0,
-            is_sorted: true,
-            live_bytes: 0,
-            used_ms: 0.0,
-            written_bytes: 0,
-            expires_ms: 0,
-            serial: self.opened,
-            checked_at_tick: None,
-        });
+        let page = Page { start, state, is_sorted: true, serial: self.opened, ..Page::default() };
+        self.pages[place] = Some(page);
     }
 
     fn overwrite_page(&mut self) -> Option<()> {

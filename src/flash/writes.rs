@@ -138,23 +138,15 @@ impl QueuedValue {
 
 /// Some blocks of the log, and the values that have bytes in them.
 pub(crate) struct WriteBatch {
-    range: Range<u64>,
+    pub(crate) range: Range<u64>,
     values: Vec<QueuedValue>,
-    is_last_attempt: bool,
+    /// Whether the values are given up if this write fails.
+    pub(crate) is_last_attempt: bool,
 }
 
 impl WriteBatch {
-    pub(crate) fn range(&self) -> Range<u64> {
-        self.range.clone()
-    }
-
     pub(crate) fn extents(&self) -> impl Iterator<Item = Extent> {
         self.values.iter().map(QueuedValue::extent)
-    }
-
-    /// Whether the values are given up if this write fails.
-    pub(crate) fn is_last_attempt(&self) -> bool {
-        self.is_last_attempt
     }
 
     pub(crate) fn fill<'a>(
@@ -306,7 +298,7 @@ impl WriteQueue {
 
     /// Takes the disk's answer to a batch.
     pub(crate) fn finish(&self, batch: &WriteBatch, is_written: bool) {
-        let range = batch.range();
+        let range = &batch.range;
         let mut state = self.state.locked();
         state.silent_ticks = 0;
         state.ticks_since_write = 0;

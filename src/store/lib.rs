@@ -59,13 +59,11 @@ pub use worker::WorkerStore;
 use crate::eviction::reclaim::EvictionDebt;
 use crate::index::PlaceGuard;
 use crate::log::record::Record;
-use crate::namespaces::RetentionChange;
-use crate::namespaces::retention::Retention;
+use crate::namespaces::retention::{Retention, RetentionSettings};
 use crate::shared::StoreShared;
-use crate::state::{StripeLock, lock};
+use crate::state::lock;
 use crate::stripe::{StoreRequest, Stripe, WriteOrigin};
 use crossbeam_utils::CachePadded;
-use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::{HashedKey, Key, Op, Outcome, Timestamp};
 use ringcached_ring::KeyHash;
 use ringcached_sync::Published;
@@ -118,22 +116,11 @@ impl Store {
         let stripes = stripes_for(memory, config);
         let shared = StoreShared::new(&StoreConfig { memory, ..config.clone() }, stripes, now);
         let flash = config.flash.as_ref().map(|tier| tier.policy);
-        let retention = Published::new(Retention::new(
-            NamespaceTable::default(),
-            Arc::default(),
-            flash,
-            memory,
-        ));
+        let settings = RetentionSettings { flash, ..RetentionSettings::default() };
+        let retention = Published::new(Retention::new(settings, memory));
+        let stripe = |number| Stripe::new(number, config, Arc::clone(&retention.load()));
         let store = Self {
-            stripes: (0..stripes)
-                .map(|number| {
-                    StripeLock(Mutex::new(Stripe::new(
-                        number,
-                        config,
-                        Arc::clone(&retention.load()),
-                    )))
-                })
-                .collect(),
+            stripes: (0..stripes).map(|number| CachePadded::new(stripe(number).into())).collect(),
             shared,
             item_bytes_max: config.item_bytes_max,
             flush_at_ms: AtomicU64::new(0),
@@ -324,13 +311,8 @@ impl Store {
     /// Returns the items evicted since the last call, or the last of them if there were many.
     /// `keep_recording` sets whether further evictions are recorded for the next call.
     pub fn take_evicted(&self, keep_recording: bool) -> impl Iterator<Item = Evicted> + use<> {
-        let evictions = &self.shared.evictions;
-        if keep_recording {
-            evictions.start_recording();
-        } else {
-            evictions.stop_recording();
-        }
-        evictions.take().into_iter()
+        self.shared.evictions.set_recording(keep_recording);
+        self.shared.evictions.take().into_iter()
     }
 
     /// Statistics of the store.
@@ -396,7 +378,7 @@ impl Store {
         self.shared.pool_of(0).limit(bytes);
         self.shared.arena.limit_kept_pages(bytes);
         self.shared.memory.set_limit(bytes);
-        self.change_retention(RetentionChange::MemoryLimit);
+        self.change_retention(|_| {});
     }
 }
 

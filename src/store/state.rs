@@ -31,10 +31,8 @@ pub struct Store {
     pub(crate) retention_change: Mutex<()>,
 }
 
-/// A stripe with its lock. The alignment keeps the locks of two stripes out of one cache line.
-#[derive(Debug)]
-#[repr(align(128))]
-pub(crate) struct StripeLock(pub(crate) Mutex<Stripe>);
+/// A stripe with its lock. The padding keeps the locks of two stripes out of one cache line.
+type StripeLock = CachePadded<Mutex<Stripe>>;
 
 /// A position from which a walk over all items continues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,7 +88,7 @@ impl Store {
 
     /// Locks the stripe of a key, unless that would mean waiting.
     pub(crate) fn try_stripe(&self, hash: KeyHash) -> Option<MutexGuard<'_, Stripe>> {
-        self.stripe_lock(hash).0.try_lock().ok()
+        self.stripe_lock(hash).try_lock().ok()
     }
 
     #[inline]
@@ -126,7 +124,7 @@ pub fn lock_wait() -> Duration {
 }
 
 pub(crate) fn lock(stripe: &StripeLock) -> MutexGuard<'_, Stripe> {
-    match stripe.0.try_lock() {
+    match stripe.try_lock() {
         Ok(guard) => guard,
         Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
         Err(TryLockError::WouldBlock) => wait_for_lock(stripe),
@@ -137,7 +135,7 @@ pub(crate) fn lock(stripe: &StripeLock) -> MutexGuard<'_, Stripe> {
 #[cold]
 fn wait_for_lock(stripe: &StripeLock) -> MutexGuard<'_, Stripe> {
     let began = Instant::now();
-    let guard = stripe.0.locked();
+    let guard = stripe.locked();
     LOCK_WAIT.set(LOCK_WAIT.get() + began.elapsed());
     guard
 }

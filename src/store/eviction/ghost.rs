@@ -44,13 +44,9 @@ impl GhostKeys {
     pub(crate) fn recall(&mut self, hash: KeyHash) -> bool {
         let fingerprint = fingerprint(hash);
         let Some(bucket) = self.bucket(hash) else { return false };
-        match bucket.iter().position(|&other| other == fingerprint) {
-            Some(at) => {
-                bucket[at] = 0;
-                true
-            }
-            None => false,
-        }
+        let Some(at) = bucket.iter().position(|&other| other == fingerprint) else { return false };
+        bucket[at] = 0;
+        true
     }
 
     fn bucket(&mut self, hash: KeyHash) -> Option<&mut [u16; WAYS]> {

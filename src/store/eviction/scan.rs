@@ -162,7 +162,7 @@ impl EvictionScan {
             return false;
         };
         if !log.is_pinned(live.hash) || live.record.is_stub() {
-            return log.demote(shared, live, now);
+            return log.demote(shared, live, now).is_some();
         }
         self.kept_words += live.record.words();
         let main = home.queue(QueueKind::of(QueueStage::Main, log.content_of(live.record)));

@@ -12,7 +12,6 @@ pub(crate) mod cleaner;
 use crate::index::PREFETCH_MAX;
 use crate::log::queue_id::QueueId;
 use crate::log::{LiveRecord, RecordLog};
-use crate::namespaces::RetentionChange;
 use crate::replica::merge::MergeOutcome;
 use crate::state::Store;
 use crate::stripe::{StoreRequest, WriteOrigin};
@@ -115,7 +114,7 @@ impl<'a> StoreFlash<'a> {
 
     /// Changes which values go to flash from now on.
     pub fn set_policy(self, policy: FlashPolicy) {
-        self.store.change_retention(RetentionChange::FlashPolicy(policy));
+        self.store.change_retention(|settings| settings.flash = Some(policy));
         self.store.crawler.locked().regroup_all();
     }
 

@@ -573,16 +573,12 @@ impl RecordLog {
 
     /// Frees one empty segment. Returns whether there was one.
     pub(crate) fn give_back_spare(&mut self, shared: &StoreShared) -> bool {
-        match self.spare.pop() {
-            Some((number, segment)) => {
-                self.segment_bytes -= segment.bytes();
-                self.publish_claim(shared);
-                drop(segment);
-                shared.arena.give_back(number);
-                true
-            }
-            None => false,
-        }
+        let Some((number, segment)) = self.spare.pop() else { return false };
+        self.segment_bytes -= segment.bytes();
+        self.publish_claim(shared);
+        drop(segment);
+        shared.arena.give_back(number);
+        true
     }
 
     /// Frees segments without live records, except for a few that will be needed soon.

@@ -15,18 +15,8 @@ use ringcached_ring::KeyHash;
 const REREAD_PART: usize = 16;
 
 impl RecordLog {
-    /// Moves the value of an item to flash, and leaves a stub. Returns false if it stays in memory.
+    /// Moves the value of an item to flash, and leaves a stub. Returns none if it stays in memory.
     pub(crate) fn demote(
-        &mut self,
-        shared: &StoreShared,
-        live: LiveRecord<'_>,
-        now: Timestamp,
-    ) -> bool {
-        self.retention.suits_flash(live.record.value_len())
-            && self.try_to_demote(shared, live, now).is_some()
-    }
-
-    fn try_to_demote(
         &mut self,
         shared: &StoreShared,
         live: LiveRecord<'_>,
@@ -34,7 +24,9 @@ impl RecordLog {
     ) -> Option<()> {
         let LiveRecord { record, hash, .. } = live;
         let flash = shared.flash.as_ref()?;
-        if record.is_stub() || self.is_pinned(hash) || !flash.fits(record.value_len()) {
+        let len = record.value_len();
+        let suits_flash = self.retention.suits_flash(len) && flash.fits(len);
+        if !suits_flash || record.is_stub() || self.is_pinned(hash) {
             return None;
         }
         let mut room = KeyRoom::new();
@@ -53,7 +45,6 @@ impl RecordLog {
         // The stub keeps what the item has earned, so that it doesn't compete with hot items unless it has been read.
         let stage = if record.is_fetched() { QueueStage::Main } else { QueueStage::Small };
         let queue = group.queue(QueueKind::of(stage, QueueContent::Stubs));
-        let len = value.len();
         let words = record.with_payload(key, Payload::Flash(Extent { position: 0, len })).words();
         if self.queue(queue).tail(words).is_none() {
             self.extend_queue(shared, queue, words)?;

@@ -3,9 +3,8 @@
 pub(crate) mod retention;
 
 use crate::eviction::trim::Trim;
-use crate::flash::FlashPolicy;
 use crate::log::queue_id::GroupId;
-use crate::namespaces::retention::Retention;
+use crate::namespaces::retention::{Retention, RetentionSettings};
 use crate::state::{Store, lock};
 use crate::stats::NamespaceStats;
 use ringcached_namespace::{NAMESPACE_IDS, NamespaceId, NamespaceTable};
@@ -16,20 +15,12 @@ use std::sync::Arc;
 /// The bytes of a namespace that one step of the crawler evicts, after its maximum was lowered.
 const TRIM_STEP_BYTES: usize = 256 << 10;
 
-/// What has changed among the things that a [`Retention`] is made of.
-pub(crate) enum RetentionChange<'a> {
-    MemoryLimit,
-    Namespaces(&'a NamespaceTable),
-    ReplicaSlots(Arc<[bool]>),
-    FlashPolicy(FlashPolicy),
-}
-
 impl Store {
     /// Applies these namespaces from now on. Items that are already stored have the protection of their
     /// new namespace at once, and count towards it when the crawler has reached them.
     pub fn set_namespaces(&self, table: &NamespaceTable) {
         let is_change = self.retention.load().table().list() != table.list();
-        self.change_retention(RetentionChange::Namespaces(table));
+        self.change_retention(|settings| settings.table.clone_from(table));
         if is_change {
             self.crawler.locked().regroup_all();
         }
@@ -42,20 +33,11 @@ impl Store {
     }
 
     /// Gives all stripes the rules for the present memory limit, with whatever else has changed.
-    pub(crate) fn change_retention(&self, change: RetentionChange<'_>) {
+    pub(crate) fn change_retention(&self, change: impl FnOnce(&mut RetentionSettings)) {
         let _changing = self.retention_change.locked();
-        let retention = self.retention.load();
-        let mut table = retention.table();
-        let mut slots = retention.replica_slots();
-        let mut flash = retention.flash_policy();
-        match change {
-            RetentionChange::MemoryLimit => {}
-            RetentionChange::Namespaces(new) => table = new,
-            RetentionChange::ReplicaSlots(new) => slots = new,
-            RetentionChange::FlashPolicy(new) => flash = Some(new),
-        }
-        let memory_bytes = self.shared.memory.limit() as u64;
-        self.retention.publish(Retention::new(table.clone(), slots, flash, memory_bytes));
+        let mut settings = self.retention.load().settings().clone();
+        change(&mut settings);
+        self.retention.publish(Retention::new(settings, self.memory_limit()));
         let retention = self.retention.load();
         for stripe in &self.stripes {
             lock(stripe).log_mut().set_retention(&self.shared, Arc::clone(&retention));

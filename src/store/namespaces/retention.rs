@@ -19,13 +19,19 @@ const OVERSHOOT_PART: usize = 32;
 /// The rules by which a store keeps its items. They are replaced, never changed.
 #[derive(Debug)]
 pub(crate) struct Retention {
-    table: NamespaceTable,
-    /// For each slot, whether another node is its primary and is going to stay so.
-    replica_slots: Arc<[bool]>,
+    settings: RetentionSettings,
     has_replicas: bool,
     quotas: [Quota; NAMESPACE_IDS],
+}
+
+/// What the rules follow from, apart from the memory limit.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RetentionSettings {
+    pub(crate) table: NamespaceTable,
+    /// For each slot, whether another node is its primary and is going to stay so.
+    pub(crate) replica_slots: Arc<[bool]>,
     /// None in a store without flash.
-    flash: Option<FlashPolicy>,
+    pub(crate) flash: Option<FlashPolicy>,
 }
 
 /// The memory of one namespace in this store.
@@ -54,12 +60,8 @@ impl Quota {
 }
 
 impl Retention {
-    pub(crate) fn new(
-        table: NamespaceTable,
-        replica_slots: Arc<[bool]>,
-        flash: Option<FlashPolicy>,
-        memory_bytes: u64,
-    ) -> Self {
+    pub(crate) fn new(settings: RetentionSettings, memory_bytes: u64) -> Self {
+        let table = &settings.table;
         let mut quotas =
             [Quota { spare_from_bytes: usize::MAX, ..Quota::default() }; NAMESPACE_IDS];
         for id in table.iter().flat_map(|(id, _)| [id, id.locks()]) {
@@ -78,7 +80,7 @@ impl Retention {
                 } else {
                     HOT_REPLICA_PERCENT as usize
                 },
-                spare_from_bytes: match (policy.copies, flash) {
+                spare_from_bytes: match (policy.copies, settings.flash) {
                     // A minimum promises memory, to replicas too.
                     (Copies::All, Some(flash)) if min == 0 => flash.item_bytes_min(),
                     (Copies::All, _) => usize::MAX,
@@ -87,17 +89,17 @@ impl Retention {
                 has_all_copies: policy.copies == Copies::All,
             };
         }
-        Self { table, has_replicas: replica_slots.contains(&true), replica_slots, quotas, flash }
+        Self { has_replicas: settings.replica_slots.contains(&true), settings, quotas }
     }
 
     pub(crate) fn flash_policy(&self) -> Option<FlashPolicy> {
-        self.flash
+        self.settings.flash
     }
 
     /// Whether a value of this length goes to flash instead of being evicted.
     #[inline]
     pub(crate) fn suits_flash(&self, value_len: usize) -> bool {
-        self.flash.is_some_and(|flash| value_len >= flash.item_bytes_min())
+        self.settings.flash.is_some_and(|flash| value_len >= flash.item_bytes_min())
     }
 
     /// The queues for an item that has a value of this length in memory.
@@ -112,21 +114,21 @@ impl Retention {
     }
 
     pub(crate) fn table(&self) -> &NamespaceTable {
-        &self.table
+        &self.settings.table
     }
 
-    pub(crate) fn replica_slots(&self) -> Arc<[bool]> {
-        Arc::clone(&self.replica_slots)
+    pub(crate) fn settings(&self) -> &RetentionSettings {
+        &self.settings
     }
 
     #[inline]
     pub(crate) fn is_replica_of(&self, slot: usize) -> bool {
-        self.replica_slots.get(slot) == Some(&true)
+        self.settings.replica_slots.get(slot) == Some(&true)
     }
 
     #[inline]
     pub(crate) fn namespace_of(&self, key: Key<'_>, flags: u32) -> NamespaceId {
-        self.table.of_item(key.bytes(), flags)
+        self.settings.table.of_item(key.bytes(), flags)
     }
 
     /// The group of an item that has this many bytes of its value in memory.
@@ -174,7 +176,8 @@ impl Retention {
         expiry: Expiry,
         now: Timestamp,
     ) -> Expiry {
-        let latest = self.table.policy(namespace).ttl_s_max.map(|ttl_s| Expiry::after(ttl_s, now));
+        let latest =
+            self.settings.table.policy(namespace).ttl_s_max.map(|ttl_s| Expiry::after(ttl_s, now));
         latest.filter(|latest| latest.is_before(expiry)).unwrap_or(expiry)
     }
 }

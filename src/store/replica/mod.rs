@@ -14,7 +14,6 @@ use crate::index::PREFETCH_MAX;
 use crate::log::arena::Place;
 use crate::log::record::{KeyRoom, Record};
 use crate::log::{LiveRecord, RecordLog};
-use crate::namespaces::RetentionChange;
 use crate::replica::forgotten::Forgotten;
 use crate::replica::merge::{CopySource, MergeOutcome};
 use crate::state::Store;
@@ -165,8 +164,8 @@ impl<'a> StoreReplica<'a> {
     /// Sets, for each slot, whether this node only holds its replicas. That matters with flash and for the
     /// namespaces that do not ask for all copies, and only for the order of eviction.
     pub fn set_replica_slots(self, slots: Arc<[bool]>) {
-        if slots != self.store.retention.load().replica_slots() {
-            self.store.change_retention(RetentionChange::ReplicaSlots(slots));
+        if slots != self.store.retention.load().settings().replica_slots {
+            self.store.change_retention(|settings| settings.replica_slots = slots);
             self.store.crawler.locked().regroup_all();
         }
     }

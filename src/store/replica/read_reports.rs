@@ -29,11 +29,7 @@ impl StoreReadReports<'_> {
     pub fn take_recent_reads(self) -> Vec<KeyHash> {
         let memory = &self.store.shared.memory;
         let log = &self.store.shared.recent_reads;
-        if memory.taken() >= memory.limit() / 2 {
-            log.start_recording();
-        } else {
-            log.stop_recording();
-        }
+        log.set_recording(memory.taken() >= memory.limit() / 2);
         log.take()
     }
 
@@ -49,11 +45,7 @@ impl StoreReadReports<'_> {
     #[must_use]
     pub fn take_reported_reads(self, namespaces: &NamespaceTable) -> Vec<KeyHash> {
         let log = &self.store.shared.reported_reads;
-        if namespaces.has_copies(Copies::Hot) {
-            log.start_recording();
-        } else {
-            log.stop_recording();
-        }
+        log.set_recording(namespaces.has_copies(Copies::Hot));
         log.take()
     }
 

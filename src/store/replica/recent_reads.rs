@@ -49,16 +49,13 @@ impl ReadLog {
         }
     }
 
-    pub(crate) fn start_recording(&self) {
-        self.buffers.get_or_init(|| (0..self.workers).map(|_| RingBuffer::new().into()).collect());
-        if !self.is_wanted.load(Ordering::Relaxed) {
-            self.is_wanted.store(true, Ordering::Relaxed);
+    pub(crate) fn set_recording(&self, is_wanted: bool) {
+        let buffers = || (0..self.workers).map(|_| RingBuffer::new().into()).collect();
+        if is_wanted {
+            self.buffers.get_or_init(buffers);
         }
-    }
-
-    pub(crate) fn stop_recording(&self) {
-        if self.is_wanted.load(Ordering::Relaxed) {
-            self.is_wanted.store(false, Ordering::Relaxed);
+        if self.is_wanted.load(Ordering::Relaxed) != is_wanted {
+            self.is_wanted.store(is_wanted, Ordering::Relaxed);
         }
     }
 
@@ -96,7 +93,7 @@ mod tests {
     #[test]
     fn the_reads_of_all_workers_fit_into_one_message() {
         let log = ReadLog::new(2);
-        log.start_recording();
+        log.set_recording(true);
         (1..=10_000).for_each(|number| log.add(number, KeyHash(number as u64)));
         let reads = log.take();
         assert_eq!(reads.len(), RECENT_READS_MAX);

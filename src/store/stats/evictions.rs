@@ -40,15 +40,12 @@ impl Evictions {
         }
     }
 
-    /// Records evicted items from now on.
-    pub(crate) fn start_recording(&self) {
-        self.last.get_or_init(|| ArrayQueue::new(EVICTIONS_KEPT_MAX));
-        self.recording.store(true, Ordering::Relaxed);
-    }
-
-    /// Records no further items.
-    pub(crate) fn stop_recording(&self) {
-        self.recording.store(false, Ordering::Relaxed);
+    /// Sets whether evicted items are recorded from now on.
+    pub(crate) fn set_recording(&self, is_wanted: bool) {
+        if is_wanted {
+            self.last.get_or_init(|| ArrayQueue::new(EVICTIONS_KEPT_MAX));
+        }
+        self.recording.store(is_wanted, Ordering::Relaxed);
     }
 
     /// Takes the items evicted since the last call, or the last of them if there were many.

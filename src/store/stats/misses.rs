@@ -2,6 +2,7 @@
 //! keys that were removed, each with the reason.
 
 use crate::stats::MissCounts;
+use crossbeam_utils::CachePadded;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, SLOT_BITS_MAX};
 use std::sync::OnceLock;
@@ -38,16 +39,11 @@ pub(crate) enum MissReason {
     Lost,
 }
 
-/// Misses by [`MissReason`].
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct MissCounters([AtomicU64; 5]);
-
 /// The misses of a store by reason. Misses and removals write to it, hits do not touch it.
 #[derive(Debug)]
 pub(crate) struct MissTracker {
-    /// Counts for the misses of a part of the keys each, so that workers seldom wait for each other.
-    counts: [MissCounters; 16],
+    /// Misses by [`MissReason`], for a part of the keys each, so that workers seldom wait for each other.
+    counts: [CachePadded<[AtomicU64; 5]>; 16],
     /// Buckets of removed keys. Each holds [`WAYS`] entries, the latest in the lowest bits. Two
     /// removals at the same time may lose an entry of their bucket.
     removed: Box<[AtomicU64]>,
@@ -90,7 +86,7 @@ impl MissTracker {
     /// Counts a read that found nothing.
     #[inline]
     pub(crate) fn count_miss(&self, hash: KeyHash, slot: usize, now: Timestamp) {
-        let MissCounters(counts) = &self.counts[hash.0 as usize % self.counts.len()];
+        let counts = &self.counts[hash.0 as usize % self.counts.len()];
         counts[self.reason(hash, slot, now)].fetch_add(1, Ordering::Relaxed);
     }
 
@@ -132,7 +128,7 @@ impl MissTracker {
     /// All misses so far.
     pub(crate) fn stats(&self) -> MissCounts {
         let misses = |reason: MissReason| {
-            let counts = self.counts.iter().map(|MissCounters(counts)| &counts[reason as usize]);
+            let counts = self.counts.iter().map(|counts| &counts[reason as usize]);
             counts.map(|count| count.load(Ordering::Relaxed)).sum()
         };
         MissCounts {

@@ -761,17 +761,10 @@ impl Stripe {
         present: &ExistingRecord,
         value: &[u8],
     ) -> Ordering {
-        let place = present.place;
-        let Some(segment) = shared.arena.segment(place.segment) else { return Ordering::Equal };
         if present.queue.kind.has_stubs() {
             return Ordering::Equal;
         }
-        let mut local_value = std::mem::take(&mut self.scratch);
-        local_value.clear();
-        shared.stored_item(Record::at(&segment, place.word)).append_value(&mut local_value);
-        let order = local_value.as_slice().cmp(value);
-        self.scratch = local_value;
-        order
+        compose(shared, Some(present.place), NewValue::Kept, &mut self.scratch).cmp(value)
     }
 
     /// Stores the copied item in place of the local one.

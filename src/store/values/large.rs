@@ -6,7 +6,7 @@ use crossbeam_utils::CachePadded;
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 /// The bytes of a large value. Clones share one allocation, which returns to the store's pool after
 /// the last clone is dropped.
@@ -90,7 +90,7 @@ impl SharedValue {
 
 /// The large values of a store. The lowest bits of a value's number are those of its stripe.
 #[derive(Debug)]
-pub(crate) struct StripedValues(Box<[CachePadded<LargeValues>]>);
+pub(crate) struct StripedValues(Box<[CachePadded<Mutex<NumberedValues>>]>);
 
 impl StripedValues {
     /// The number of stripes must be a power of two.
@@ -100,74 +100,54 @@ impl StripedValues {
 
     /// Stores a value and returns its number.
     pub(crate) fn keep(&self, stripe: u32, value: SharedValue) -> u32 {
-        self.0[stripe as usize].keep(value) << self.0.len().ilog2() | stripe
+        let mut table = self.0[stripe as usize].locked();
+        let at = if let Some(at) = table.free.pop() {
+            table.values[at as usize] = Some(value);
+            at
+        } else {
+            table.values.push(Some(value));
+            (table.values.len() - 1) as u32
+        };
+        at << self.0.len().ilog2() | stripe
     }
 
     pub(crate) fn value(&self, number: u32) -> Option<SharedValue> {
-        let (table, number) = self.locate(number);
-        table.value(number)
+        let (table, at) = self.locate(number);
+        table.values.get(at as usize)?.clone()
     }
 
     /// Removes a value. Its memory is freed once no connection sends it any more.
     pub(crate) fn remove(&self, number: u32) -> Option<SharedValue> {
-        let (table, number) = self.locate(number);
-        table.remove(number)
+        let (mut table, at) = self.locate(number);
+        let value = table.values.get_mut(at as usize)?.take()?;
+        table.free.push(at);
+        table.aliases.remove(&at);
+        Some(value)
     }
 
     pub(crate) fn alias(&self, number: u32, worker: usize) -> ValueAlias {
-        let (table, number) = self.locate(number);
-        ValueAlias(table.alias(number, worker).unwrap_or_default())
+        let (mut table, at) = self.locate(number);
+        let Some(Some(value)) = table.values.get(at as usize).cloned() else {
+            return ValueAlias(Weak::new());
+        };
+        let new = || Arc::new(ValueOwner::Alias { value, _padding: [0; 48] });
+        let alias = table.aliases.entry(at).or_default().entry(worker).or_insert_with(new);
+        ValueAlias(Arc::downgrade(alias))
     }
 
-    fn locate(&self, number: u32) -> (&LargeValues, u32) {
-        (&self.0[number as usize & (self.0.len() - 1)], number >> self.0.len().ilog2())
+    /// Locks the table of a value, and returns its number there.
+    fn locate(&self, number: u32) -> (MutexGuard<'_, NumberedValues>, u32) {
+        (self.0[number as usize & (self.0.len() - 1)].locked(), number >> self.0.len().ilog2())
     }
 }
 
 /// The large values of one stripe, by number.
-#[derive(Debug, Default)]
-struct LargeValues(Mutex<NumberedValues>);
-
 #[derive(Debug, Default)]
 struct NumberedValues {
     values: Vec<Option<SharedValue>>,
     free: Vec<u32>,
     /// By the number of the value, and then by worker.
     aliases: BTreeMap<u32, BTreeMap<usize, Arc<ValueOwner>>>,
-}
-
-impl LargeValues {
-    fn keep(&self, value: SharedValue) -> u32 {
-        let mut numbered = self.0.locked();
-        if let Some(number) = numbered.free.pop() {
-            numbered.values[number as usize] = Some(value);
-            return number;
-        }
-        numbered.values.push(Some(value));
-        (numbered.values.len() - 1) as u32
-    }
-
-    fn value(&self, number: u32) -> Option<SharedValue> {
-        let numbered = self.0.locked();
-        numbered.values.get(number as usize)?.clone()
-    }
-
-    fn remove(&self, number: u32) -> Option<SharedValue> {
-        let mut numbered = self.0.locked();
-        let value = numbered.values.get_mut(number as usize)?.take()?;
-        numbered.free.push(number);
-        numbered.aliases.remove(&number);
-        Some(value)
-    }
-
-    fn alias(&self, number: u32, worker: usize) -> Option<Weak<ValueOwner>> {
-        let mut numbered = self.0.locked();
-        let value = numbered.values.get(number as usize)?.clone()?;
-        let alias = numbered.aliases.entry(number).or_default().entry(worker);
-        Some(Arc::downgrade(
-            alias.or_insert_with(|| Arc::new(ValueOwner::Alias { value, _padding: [0; 48] })),
-        ))
-    }
 }
 
 #[cfg(test)]
@@ -180,12 +160,12 @@ mod tests {
 
     #[test]
     fn a_value_lives_until_let_go() {
-        let large_values = LargeValues::default();
-        let number = large_values.keep(large(vec![7; 100_000]));
+        let large_values = StripedValues::new(1);
+        let number = large_values.keep(0, large(vec![7; 100_000]));
         assert_eq!(large_values.value(number).unwrap().as_ref(), vec![7; 100_000]);
         assert!(large_values.remove(number).is_some());
         assert!(large_values.value(number).is_none() && large_values.remove(number).is_none());
-        assert_eq!(large_values.keep(large(vec![1])), number, "numbers are used again");
+        assert_eq!(large_values.keep(0, large(vec![1])), number, "numbers are used again");
     }
 
     #[test]
