@@ -3,7 +3,7 @@
 
 use super::applied::{AppliedWrite, ReceiptCheck};
 use super::change::{Replaced, change_of};
-use super::flash_wait::{FlashWait, needs_old_value};
+use super::flash_wait::{FlashWait, OldValueNeed};
 use crate::copies::WrittenItem;
 use crate::copies::batch::{CopiedWrite, CopyBatch};
 use crate::copies::sender::CopySender;
@@ -13,7 +13,7 @@ use crate::worker::Worker;
 use ringcached_cluster::{ClusterView, PlacedKey};
 use ringcached_protocol::item::{
     Delete, Get, HashedKey, ItemFacts, Meta, Op, Outcome, RecacheState, ReplicatedItem, Request,
-    Response, StoreMode, Timestamp, VERSION_UNIX_MS_MAX, Version, reads_only,
+    Response, Timestamp, VERSION_UNIX_MS_MAX, Version, reads_only,
 };
 use ringcached_recovery::Exporter;
 use ringcached_ring::{KeyHash, NodeId};
@@ -292,19 +292,17 @@ impl<'a> Executor<'a> {
         {
             return Err(NotExecuted::NeedsFlashWait);
         }
-        let is_needed = needs_old_value(self.worker, flash, request, self.is_repeated());
-        // A retry has to settle what its first attempt has left, and a client whose read has missed must be able to add the key.
-        let is_add = matches!(request.op, Op::Store(write) if write.mode == StoreMode::Add);
-        if is_needed
-            && !is_add
-            && !self.is_repeated()
-            && self.loaded.is_some_and(|loaded| loaded.awaits_owner(request.key.hash))
-        {
-            return Err(NotExecuted::AwaitsOwner);
+        let awaits_owner = |loaded: &FlashWait| loaded.awaits_owner(request.key.hash);
+        match OldValueNeed::of(self.worker, flash, request, self.is_repeated()) {
+            OldValueNeed::None => Ok(None),
+            OldValueNeed::Required if self.loaded.is_some_and(awaits_owner) => {
+                Err(NotExecuted::AwaitsOwner)
+            }
+            OldValueNeed::Required | OldValueNeed::IfAvailable => {
+                let pinned = flash.pin(request.key, self.now(), self.load_of(request.key));
+                pinned.map(Some).map_err(|OnFlash| NotExecuted::NeedsFlashWait)
+            }
         }
-        let pinned =
-            is_needed.then(|| flash.pin(request.key, self.now(), self.load_of(request.key)));
-        pinned.transpose().map_err(|OnFlash| NotExecuted::NeedsFlashWait)
     }
 
     /// Gives an item on flash the value that was loaded for it, if a read needs that.

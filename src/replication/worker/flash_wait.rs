@@ -68,7 +68,7 @@ impl FlashWait {
         if !request.reads() && self.backlog.is_none() {
             self.backlog = flash.backlog(DiskPriority::Client, || request.op.value().len());
         }
-        if !needs_old_value(worker, flash, request, is_repeated) {
+        if OldValueNeed::of(worker, flash, request, is_repeated) == OldValueNeed::None {
             return;
         }
         let now = worker.now();
@@ -120,34 +120,47 @@ impl FlashWait {
     }
 }
 
-/// Whether a request depends on the value that it finds.
-#[inline]
-pub(super) fn needs_old_value(
-    worker: &Worker,
-    flash: StoreFlash<'_>,
-    request: &Request<'_>,
-    is_repeated: bool,
-) -> bool {
-    match request.op {
-        // It may have to send the other owners the item that its first attempt has left.
-        _ if is_repeated => true,
-        // The other owners only need the new expiry, unless one of them has yet to get the item. One that is away
-        // will drop its own copy when it learns of the touch.
-        Op::Touch(_) | Op::Get(_) if request.wanted.value == WantedValue::No => {
-            worker.router().view(|view| view.is_changing() || !view.returning().is_empty())
-                || worker.router().has_absent_owner(request.key.hash)
-        }
-        // A client whose read has missed must be able to add the key.
-        Op::Store(write) if write.mode == StoreMode::Add => {
-            flash.log().trouble().is_some()
-                || worker.store().peek(request.key, worker.now(), |item| flash.has_lost(item))
-                    == Some(true)
-        }
-        op => op.builds_on_old_value(),
+/// How a request depends on the value that it finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldValueNeed {
+    None,
+    /// It waits for the value, but goes on without one that no owner can return at the moment.
+    IfAvailable,
+    /// Without the value it would destroy the item.
+    Required,
+}
+
+impl OldValueNeed {
+    #[inline]
+    pub(super) fn of(
+        worker: &Worker,
+        flash: StoreFlash<'_>,
+        request: &Request<'_>,
+        is_repeated: bool,
+    ) -> Self {
+        let is_required = match request.op {
+            // It has to settle what its first attempt has left, and may have to send the other owners that item.
+            _ if is_repeated => return Self::IfAvailable,
+            // The other owners only need the new expiry, unless one of them has yet to get the item. One that is away
+            // will drop its own copy when it learns of the touch.
+            Op::Touch(_) | Op::Get(_) if request.wanted.value == WantedValue::No => {
+                worker.router().view(|view| view.is_changing() || !view.returning().is_empty())
+                    || worker.router().has_absent_owner(request.key.hash)
+            }
+            // A client whose read has missed must be able to add the key.
+            Op::Store(write) if write.mode == StoreMode::Add => {
+                let is_lost =
+                    || worker.store().peek(request.key, worker.now(), |item| flash.has_lost(item));
+                let may_be_unreadable = flash.log().trouble().is_some() || is_lost() == Some(true);
+                return if may_be_unreadable { Self::IfAvailable } else { Self::None };
+            }
+            op => op.builds_on_old_value(),
+        };
+        if is_required { Self::Required } else { Self::None }
     }
 }
 
-/// Whether a request that [needs the old value](needs_old_value) does more than read this item.
+/// Whether a request that [needs the old value](OldValueNeed) does more than read this item.
 fn rewrites(op: &Op<'_>, is_repeated: bool, item: &Meta, now: Timestamp) -> bool {
     is_repeated || !matches!(op, Op::Get(get) if reads_only(get, Some(item), now))
 }
