@@ -18,6 +18,7 @@ use crate::copies::sender::CopySender;
 use crate::copies::wait::{PendingWait, SentCopies, WaitOutcome, WriteWait};
 use crate::mirrors::holders::{Holding, MirrorHolders};
 use crate::repair::Repairs;
+use crate::repair::stale_slots::Deferral;
 use ringcached_calls::{Call, CallHandler, CallOutcome, Peer, Peers, send_message};
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_namespace::Copies;
@@ -90,7 +91,7 @@ impl Replicator {
             }
             let content = CopyContent::for_owner(node, self.me, copies, view, hash);
             if item.whole().is_none() && content == CopyContent::Whole {
-                self.repairs.stale.mark_withheld(node, view.slot(hash));
+                self.repairs.stale.defer(node, view.slot(hash), Deferral::Withheld);
             }
             if !view.roster().keeps_copies(owner) {
                 self.repairs.stale.mark_skipped(node, view.slot(hash));

@@ -8,6 +8,7 @@ use super::verdict::listed;
 use crate::copies::batch::{CopyBatch, CopyContent};
 use crate::receipts::UndoableReceipts;
 use crate::repair::Repairs;
+use crate::repair::stale_slots::Deferral;
 use crate::repair::transfers::{SyncReason, SyncScope, TransferOutcome};
 use crate::worker::Worker;
 use crate::worker::value_load::{LoadFailure, ValueLoad};
@@ -464,13 +465,13 @@ impl Pass {
                     content = CopyContent::Withheld;
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                     if store.flash().is_some_and(|flash| flash.log().trouble().is_some()) {
-                        self.repairs.stale.mark_unreadable(by, slot);
+                        self.repairs.stale.defer(by, slot, Deferral::Unreadable);
                     }
                 }
                 let item = exporter.export(slot, item);
                 if content == CopyContent::Whole && item.whole().is_none() {
                     content = CopyContent::Withheld;
-                    self.repairs.stale.mark_withheld(by, slot);
+                    self.repairs.stale.defer(by, slot, Deferral::Withheld);
                     // After a heal the epoch is about to close, so a few more attempts are worth the wait.
                     part.outcome = part.outcome.max(TransferOutcome::Refused);
                 }

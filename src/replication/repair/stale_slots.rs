@@ -35,12 +35,19 @@ struct StaleCopies {
     new: SharedMarks,
     /// The marks that a sync has taken. They stay here until one succeeds.
     taken: SharedMarks,
-    /// The slots in which this node has withheld values as a bridge. Nothing waits for them, because a
-    /// link may stay cut for any length of time.
-    withheld: SharedSlotSet,
-    /// The slots in which this node's disk could not return values. Nothing waits for them either.
-    unreadable: SharedSlotSet,
+    /// The slots whose sync is put off, for each [`Deferral`]. Nothing waits for them, because a link may stay
+    /// cut, or a disk bad, for any length of time.
+    deferred: [SharedSlotSet; 2],
     attempts: Mutex<SyncAttempts>,
+}
+
+/// Why a node was not sent a value, and can't be for now.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Deferral {
+    /// This node has withheld it as a bridge.
+    Withheld,
+    /// This node's disk could not return it.
+    Unreadable,
 }
 
 #[derive(Debug)]
@@ -109,13 +116,11 @@ impl SharedMarks {
 
 impl StaleCopies {
     fn new(slots: u32) -> Self {
-        let attempts = Mutex::default();
         Self {
             new: SharedMarks::new(slots),
             taken: SharedMarks::new(slots),
-            withheld: SharedSlotSet::new(slots),
-            unreadable: SharedSlotSet::new(slots),
-            attempts,
+            deferred: [slots; 2].map(SharedSlotSet::new),
+            attempts: Mutex::default(),
         }
     }
 
@@ -185,28 +190,24 @@ impl StaleSlots {
         );
     }
 
-    /// Remembers a slot in which a node was not sent a value, until [`Self::release_withheld`].
-    pub(crate) fn mark_withheld(&self, node: NodeId, slot: u32) {
-        self.add(node, [slot], |copies| &copies.withheld);
+    /// Remembers a slot in which a node was not sent a value, until it is [released](Self::release_if).
+    pub(crate) fn defer(&self, node: NodeId, slot: u32, reason: Deferral) {
+        self.add(node, [slot], |copies| &copies.deferred[reason as usize]);
     }
 
-    /// Has the slots with withheld values synced. They count as missed, because only an expiry may
-    /// differ. A sync that is being retried gets no extra attempts.
+    /// Has the slots with withheld values synced.
     pub fn release_withheld(&self) {
-        for copies in self.copies.load().values().filter(|copies| !copies.withheld.is_empty()) {
-            copies.withheld.move_to(&copies.new.undelivered);
-        }
+        self.release_if(Deferral::Withheld, || true);
     }
 
-    /// Remembers a slot in which a bad disk has kept a value from a node, until [`Self::release_unreadable`].
-    pub(crate) fn mark_unreadable(&self, node: NodeId, slot: u32) {
-        self.add(node, [slot], |copies| &copies.unreadable);
-    }
-
-    /// Has the slots with values that were unreadable synced. Call it while the disk works.
-    pub(crate) fn release_unreadable(&self) {
-        for copies in self.copies.load().values().filter(|copies| !copies.unreadable.is_empty()) {
-            copies.unreadable.move_to(&copies.new.undelivered);
+    /// Has the slots that were deferred for a reason synced, if there are any and the reason `is_over`. They count
+    /// as missed, because only an expiry may differ. A sync that is being retried gets no extra attempts.
+    pub(crate) fn release_if(&self, reason: Deferral, is_over: impl Fn() -> bool) {
+        for copies in self.copies.load().values() {
+            let deferred = &copies.deferred[reason as usize];
+            if !deferred.is_empty() && is_over() {
+                deferred.move_to(&copies.new.undelivered);
+            }
         }
     }
 
@@ -311,8 +312,7 @@ impl StaleSlots {
         let is_running = self.look(node, |copies| {
             let mut attempts = copies.attempts.locked();
             copies.marks().into_iter().for_each(SharedMarks::clear);
-            copies.withheld.clear();
-            copies.unreadable.clear();
+            copies.deferred.iter().for_each(SharedSlotSet::clear);
             *attempts = SyncAttempts { is_running: attempts.is_running, ..SyncAttempts::default() };
             attempts.is_running
         });
@@ -414,7 +414,7 @@ mod tests {
         stale.mark_missed(NODE, [3, 7]);
         for _ in 0..SYNC_TRIES {
             drop(stale.begin_sync(NODE));
-            stale.mark_withheld(NODE, 7);
+            stale.defer(NODE, 7, Deferral::Withheld);
             stale.end_sync(NODE, TransferOutcome::Refused, at(0));
         }
         assert!(stale.is_synced(NODE) && !stale.has_missed(NODE));

@@ -13,6 +13,7 @@ use super::pass::{Part, Pass};
 use super::transfer_rate::TransferRate;
 use crate::authority::Authority;
 use crate::repair::Repairs;
+use crate::repair::stale_slots::Deferral;
 use crate::repair::transfers::{CheckState, SyncScope, TransferProgress};
 use crate::wiring::ReplicationParts;
 use crate::worker::Worker;
@@ -115,8 +116,8 @@ impl SlotTransfer {
         if self.purge.step(&self.repairs.purges, self.worker.store()) {
             next_step = NextStep::AtOnce;
         }
-        if self.worker.store().flash().is_some_and(|flash| flash.log().trouble().is_none()) {
-            self.repairs.stale.release_unreadable();
+        if let Some(flash) = self.worker.store().flash() {
+            self.repairs.stale.release_if(Deferral::Unreadable, || flash.log().trouble().is_none());
         }
         if !self.repairs.transfers.is_paused() {
             next_step = next_step.min(self.lost_values.step(&self.worker, now, waker));
