@@ -2,6 +2,7 @@
 
 use crate::authority::{Authority, Primary};
 use crate::copies::readers::Readers;
+use crate::wiring::ReplicationParts;
 use ringcached_cluster::{ClusterView, OnRing, PlacedKey};
 use ringcached_protocol::item::{HashedKey, Key, Timestamp};
 use ringcached_ring::{KeyHash, NodeId};
@@ -30,19 +31,13 @@ pub struct Router {
 
 impl Router {
     /// Creates a router for the calling thread.
-    pub fn new(
-        me: NodeId,
-        view: &SharedView,
-        authority: &Arc<Authority>,
-        readers: &Arc<Readers>,
-        clock: &Arc<Clock>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
         Self {
-            me,
-            view: RefCell::new(view.reader()),
-            authority: Arc::clone(authority),
-            readers: Arc::clone(readers),
-            clock: Arc::clone(clock),
+            me: parts.me,
+            view: RefCell::new(parts.view.reader()),
+            authority: Arc::clone(&parts.authority),
+            readers: Arc::clone(&parts.readers),
+            clock: Arc::clone(&parts.clock),
             batch_began: Cell::default(),
         }
     }

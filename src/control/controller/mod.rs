@@ -132,7 +132,7 @@ impl Controller {
         let mut controller = Self {
             // No waker is needed: the controller polls on every tick and after every batch of frames.
             server: PeerServer::new(parts, &worker, inspector, || {}),
-            reads: ReadSharing::new(parts.me, &parts.store, &parts.view, &parts.namespaces),
+            reads: ReadSharing::new(parts),
             clocks: ClockWatch::new(info.node, &parts.cluster_clock, &parts.peers, started),
             namespaces: NamespaceWatch::new(
                 parts.me,

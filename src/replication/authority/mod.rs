@@ -157,8 +157,7 @@ impl Authority {
 
     /// Shows that the control thread runs. A second without it counts as a stall.
     pub fn tick(&self, now: Timestamp) {
-        self.stalls.check_leases(&self.leases, now);
-        self.stalls.tick(now);
+        self.stalls.tick(&self.leases, now);
     }
 
     /// Whether this node has not stalled since its last tick.

@@ -22,19 +22,15 @@ pub(crate) struct StallWatch {
 }
 
 impl StallWatch {
-    /// Must be called before each tick.
-    pub(crate) fn check_leases(&self, leases: &HeldLeases, now: Timestamp) {
-        if self.has_lost(leases, now) {
-            self.mark_replaced(now);
-        }
-    }
-
     /// Records that other nodes may have taken over during a stall that has just ended.
     pub(crate) fn mark_replaced(&self, now: Timestamp) {
         self.replaced.store(now.unix_ms(), Ordering::Release);
     }
 
-    pub(crate) fn tick(&self, now: Timestamp) {
+    pub(crate) fn tick(&self, leases: &HeldLeases, now: Timestamp) {
+        if self.has_lost(leases, now) {
+            self.mark_replaced(now);
+        }
         if !self.has_ticked_lately(now) {
             self.resumed.store(now.unix_ms(), Ordering::Release);
         }

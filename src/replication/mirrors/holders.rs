@@ -17,7 +17,8 @@ use std::sync::{Mutex, MutexGuard};
 /// finds the reader.
 #[derive(Debug)]
 pub(crate) struct MirrorHolders {
-    shards: Box<[Shard]>,
+    /// On cache lines of their own, so that workers do not slow each other down.
+    shards: Box<[CachePadded<Mutex<HoldersByKey>>]>,
     /// Padded, because every write reads `shards`.
     count: CachePadded<AtomicUsize>,
     count_max: AtomicUsize,
@@ -32,11 +33,6 @@ pub(crate) struct Holding {
     /// Tells it from earlier and later mirrors of the key.
     serial: u32,
 }
-
-/// On cache lines of its own, so that workers do not slow each other down.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Shard(Mutex<HoldersByKey>);
 
 #[derive(Debug, Default)]
 struct HoldersByKey {
@@ -57,7 +53,7 @@ struct Holder {
 impl Default for MirrorHolders {
     fn default() -> Self {
         Self {
-            shards: std::iter::repeat_with(Shard::default).take(SHARDS).collect(),
+            shards: std::iter::repeat_with(CachePadded::default).take(SHARDS).collect(),
             count: CachePadded::default(),
             count_max: AtomicUsize::new(0),
             swept_step: AtomicU64::new(0),
@@ -132,7 +128,7 @@ impl MirrorHolders {
             return;
         }
         for step in (last + 1..=step).rev().take(SHARDS) {
-            let keys = &mut self.shards[step as usize % SHARDS].0.locked().keys;
+            let keys = &mut self.shards[step as usize % SHARDS].locked().keys;
             keys.retain(|_, holders| self.retain(holders, |holder| holder.until_s >= now.unix_s()));
             keys.shrink_to(2 * keys.len());
         }
@@ -159,7 +155,7 @@ impl MirrorHolders {
     /// The tables use the lowest and the highest bits of a hash.
     #[inline]
     fn shard(&self, hash: KeyHash) -> MutexGuard<'_, HoldersByKey> {
-        self.shards[(hash.0 >> 32) as usize % SHARDS].0.locked()
+        self.shards[(hash.0 >> 32) as usize % SHARDS].locked()
     }
 }
 

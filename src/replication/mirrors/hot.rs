@@ -11,7 +11,6 @@ use ringcached_protocol::item::HashedKey;
 use ringcached_ring::KeyHash;
 use ringcached_store::Store;
 use std::cell::{Cell, Ref, RefCell};
-use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -116,12 +115,6 @@ impl Drop for HotMirrors {
     fn drop(&mut self) {
         self.clear_if(|_| true);
         self.mirrors.caches.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl fmt::Debug for HotMirrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HotMirrors").finish_non_exhaustive()
     }
 }
 

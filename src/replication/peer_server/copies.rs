@@ -2,6 +2,7 @@
 
 use super::disk_waits::{DiskTurn, DiskWaits};
 use crate::flushes::Flushes;
+use crate::wiring::ReplicationParts;
 use crate::worker::Worker;
 use crate::worker::executor::Executor;
 use crate::worker::flash_wait::FlashWait;
@@ -12,7 +13,6 @@ use ringcached_protocol::item::{
     Expiry, HashedKey, Key, RecacheState, ReplicatedBody, ReplicatedItem, Timestamp, Version,
 };
 use ringcached_recovery::{KeyGaps, Trust};
-use ringcached_remotes::Remotes;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{CopySource, DiskPriority, MergeOutcome, PREFETCH_MAX};
 use ringcached_wire::{
@@ -28,23 +28,15 @@ pub(super) struct CopyReceiver {
     trust: Arc<Trust>,
     gaps: Arc<KeyGaps>,
     flushes: Arc<Flushes>,
-    remotes: Arc<Remotes>,
 }
 
 impl CopyReceiver {
-    pub(super) fn new(
-        worker: &Rc<Worker>,
-        trust: &Arc<Trust>,
-        gaps: &Arc<KeyGaps>,
-        flushes: &Arc<Flushes>,
-        remotes: &Arc<Remotes>,
-    ) -> Self {
+    pub(super) fn new(parts: &ReplicationParts, worker: &Rc<Worker>) -> Self {
         Self {
             worker: Rc::clone(worker),
-            trust: Arc::clone(trust),
-            gaps: Arc::clone(gaps),
-            flushes: Arc::clone(flushes),
-            remotes: Arc::clone(remotes),
+            trust: Arc::clone(&parts.trust),
+            gaps: Arc::clone(&parts.repairs.gaps),
+            flushes: Arc::clone(&parts.flushes),
         }
     }
 
@@ -161,7 +153,7 @@ impl CopyReceiver {
         let key = HashedKey { key, hash: placed.hash() };
         if let Some(queued) = item.queued {
             let time = self.worker.store().versions().version_time(now);
-            self.remotes.keep(from, key.bytes(), queued, time);
+            self.worker.remotes().keep(from, key.bytes(), queued, time);
         }
         let cause = item.body.map_or(CopyCause::Later, |body| body.cause);
         let has_current_expiry = source.has_current_expiry && cause != CopyCause::Write;

@@ -1,17 +1,14 @@
 //! Totals of slot syncs, for the metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use ringcached_sync::Locked;
+use std::sync::Mutex;
 
 /// Totals of all slot syncs since the start.
 #[derive(Debug, Default)]
-pub struct SyncCounters {
-    compared: AtomicU64,
-    differing: AtomicU64,
-    repaired: AtomicU64,
-}
+pub struct SyncCounters(Mutex<SyncCounts>);
 
 /// The values of [`SyncCounters`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SyncCounts {
     /// Slots whose digests were compared with another node's.
     pub slots_compared: u64,
@@ -24,20 +21,17 @@ pub struct SyncCounts {
 impl SyncCounters {
     /// Counts a comparison of digests.
     pub fn count_compared(&self, slots: u32, differing: u32) {
-        self.compared.fetch_add(slots.into(), Ordering::Relaxed);
-        self.differing.fetch_add(differing.into(), Ordering::Relaxed);
+        let mut counts = self.0.locked();
+        counts.slots_compared += u64::from(slots);
+        counts.slots_differing += u64::from(differing);
     }
 
     pub(crate) fn count_repaired(&self, items: u64) {
-        self.repaired.fetch_add(items, Ordering::Relaxed);
+        self.0.locked().items_repaired += items;
     }
 
     /// The totals so far.
     pub fn counts(&self) -> SyncCounts {
-        SyncCounts {
-            slots_compared: self.compared.load(Ordering::Relaxed),
-            slots_differing: self.differing.load(Ordering::Relaxed),
-            items_repaired: self.repaired.load(Ordering::Relaxed),
-        }
+        *self.0.locked()
     }
 }

@@ -43,8 +43,7 @@ impl InFlight {
     /// Removes the calls that have ended. Returns the receiver and the outcome of each.
     pub(crate) fn reap(&mut self, waker: &Waker) -> Vec<(NodeId, CallOutcome)> {
         let mut ended = Vec::new();
-        while self.0.front().is_some_and(|sent| sent.outcomes.is_over(waker)) {
-            let Some(sent) = self.0.pop_front() else { break };
+        while let Some(sent) = self.0.pop_front_if(|sent| sent.outcomes.is_over(waker)) {
             for (call, to) in (0..).zip(sent.receivers) {
                 ended.push((to, sent.outcomes.take(call).unwrap_or(CallOutcome::Lost)));
             }

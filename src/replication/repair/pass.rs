@@ -79,6 +79,7 @@ impl Part {
 }
 
 /// One pass over this node's memory.
+#[derive(Default)]
 pub(super) struct Pass {
     repairs: Arc<Repairs>,
     parts: BTreeMap<NodeId, Part>,
@@ -161,20 +162,8 @@ impl Pass {
             repairs: Arc::clone(repairs),
             is_scanned: parts.values().all(|part| part.scope.is_empty()),
             parts,
-            lists: VecDeque::new(),
-            wanted: VecDeque::new(),
-            loading: VecDeque::new(),
-            loaded: 0,
-            loading_bytes: 0,
-            disk_busy_until: None,
-            sent: InFlight::default(),
-            receipts: None,
-            resends_left: 0,
-            postponed_until: None,
-            postponements: 0,
-            listed_bytes: 0,
-            ahead_bytes: 0,
             began,
+            ..Self::default()
         }
     }
 
@@ -213,9 +202,7 @@ impl Pass {
 
     /// Handles the answers that have arrived. Returns the parts that have ended.
     pub(super) fn reap(&mut self, worker: &Worker, waker: &Waker) -> Vec<Part> {
-        while self.lists.front().is_some_and(|list| list.answer.is_over(waker))
-            && let Some(list) = self.lists.pop_front()
-        {
+        while let Some(list) = self.lists.pop_front_if(|list| list.answer.is_over(waker)) {
             self.take_verdicts(&list);
         }
         for (node, outcome) in self.sent.reap(waker) {

@@ -6,6 +6,7 @@
 
 use crate::namespaces::Namespaces;
 use crate::router::SharedView;
+use crate::wiring::ReplicationParts;
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{KeyHash, NodeId};
 use ringcached_store::{RECENT_READS_MAX, Store};
@@ -34,18 +35,13 @@ pub struct ReadSharing {
 }
 
 impl ReadSharing {
-    /// Shares the reads of this store.
-    pub fn new(
-        me: NodeId,
-        store: &Arc<Store>,
-        view: &SharedView,
-        namespaces: &Arc<Namespaces>,
-    ) -> Self {
+    /// Shares the reads of this node.
+    pub fn new(parts: &ReplicationParts) -> Self {
         Self {
-            me,
-            store: Arc::clone(store),
-            view: view.clone(),
-            namespaces: Arc::clone(namespaces),
+            me: parts.me,
+            store: Arc::clone(&parts.store),
+            view: parts.view.clone(),
+            namespaces: Arc::clone(&parts.namespaces),
         }
     }
 
@@ -101,7 +97,7 @@ mod tests {
     #[test]
     fn many_reads_need_another_call_soon() {
         let parts = parts_of(&[NodeId(1), NodeId(2)], &Arc::new(AtomicU64::new(START_MS)));
-        let reads = ReadSharing::new(parts.me, &parts.store, &parts.view, &parts.namespaces);
+        let reads = ReadSharing::new(&parts);
         let names: Vec<_> = (0..4000u32).map(u32::to_le_bytes).collect();
         let keys = names
             .iter()

@@ -166,14 +166,12 @@ impl SlotTransfer {
 
     /// Takes the syncs whose link is ready or has timed out.
     fn take_ready(&mut self, now: Timestamp) -> Vec<(NodeId, SyncScope)> {
-        let is_ready = |&(node, (_, since)): &(&NodeId, &(SyncScope, Timestamp))| {
+        let ready = self.waiting.extract_if(.., |node, (_, since)| {
             let is_link_pending =
                 self.open_links.contains_key(node) && now < since.after_ms(BULK_LINK_MS);
             !is_link_pending || self.peers.has_bulk_link(*node)
-        };
-        let ready: Vec<NodeId> =
-            self.waiting.iter().filter(is_ready).map(|(&node, _)| node).collect();
-        ready.into_iter().filter_map(|node| Some((node, self.waiting.remove(&node)?.0))).collect()
+        });
+        ready.map(|(node, (scope, _))| (node, scope)).collect()
     }
 
     fn open_link(&mut self, to: NodeId, now: Timestamp) {

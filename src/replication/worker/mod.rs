@@ -97,13 +97,7 @@ impl Worker {
         let config = &parts.config;
         Rc::new(Self {
             number,
-            router: Rc::new(Router::new(
-                parts.me,
-                &parts.view,
-                &parts.authority,
-                &parts.readers,
-                &parts.clock,
-            )),
+            router: Rc::new(Router::new(parts)),
             rpc: Rpc::new(
                 &parts.peers,
                 parts.threads.lane(number),
