@@ -166,7 +166,10 @@ fn wins(recache_s: Option<i64>, meta: &Meta, now: Timestamp) -> bool {
 pub fn decide<'a>(op: &Op<'a>, old: Option<&ExistingItem>, now: Timestamp) -> Ruling<'a> {
     match op {
         Op::Get(get) => read(get, old, now),
-        Op::Store(store) => write(store, old),
+        Op::Store(store) => match old {
+            Some(old) => write_over(store, &old.meta),
+            None => write_new(store),
+        },
         Op::Delete(delete) => delete_item(delete, old),
         Op::Arithmetic(count) => count_item(count, old),
         Op::Touch(expiry) => read(&Get { touch: Some(*expiry), ..Get::default() }, old, now),
@@ -196,29 +199,9 @@ fn read_nothing<'a>(get: &Get) -> Ruling<'a> {
     }
 }
 
-/// The result of comparing a write's CAS token with the item's.
-#[derive(PartialEq, Eq)]
-enum TokenMatch {
-    Free,
-    Same,
-    Older,
-    Other,
-}
-
-fn compare(compare: Option<u64>, meta: &Meta) -> TokenMatch {
-    match compare {
-        None => TokenMatch::Free,
-        Some(token) if token == meta.cas => TokenMatch::Same,
-        Some(token) if token < meta.cas => TokenMatch::Older,
-        Some(_) => TokenMatch::Other,
-    }
-}
-
-fn write<'a>(store: &StoreOp<'a>, old: Option<&ExistingItem>) -> Ruling<'a> {
-    match old {
-        Some(old) => write_over(store, old),
-        None => write_new(store),
-    }
+/// Whether an operation compares a CAS token, and the item has another.
+fn has_other_token(compare: Option<u64>, meta: &Meta) -> bool {
+    compare.is_some_and(|token| token != meta.cas)
 }
 
 fn write_new<'a>(store: &StoreOp<'a>) -> Ruling<'a> {
@@ -246,20 +229,17 @@ fn fresh<'a>(store: &StoreOp<'a>) -> ItemDraft<'a> {
     }
 }
 
-fn write_over<'a>(store: &StoreOp<'a>, old: &ExistingItem) -> Ruling<'a> {
-    let compared = compare(store.compare, &old.meta);
-    match store.mode {
-        StoreMode::Add | StoreMode::Import => Ruling::leave(Outcome::NotStored),
-        StoreMode::Set | StoreMode::Replace => match compared {
-            TokenMatch::Free | TokenMatch::Same => Ruling::write(fresh(store), Outcome::Stored),
-            TokenMatch::Older if store.invalidate => {
-                Ruling::write(stale(store, &old.meta), Outcome::Stored)
-            }
-            TokenMatch::Older | TokenMatch::Other => Ruling::leave(Outcome::Exists),
-        },
-        StoreMode::Append => extend(store, old, &compared, NewValue::Appended(store.value)),
-        StoreMode::Prepend => extend(store, old, &compared, NewValue::Prepended(store.value)),
-    }
+fn write_over<'a>(store: &StoreOp<'a>, old: &Meta) -> Ruling<'a> {
+    let is_stale = || store.invalidate && store.compare.is_some_and(|token| token < old.cas);
+    let draft = match store.mode {
+        StoreMode::Add | StoreMode::Import => return Ruling::leave(Outcome::NotStored),
+        StoreMode::Set | StoreMode::Replace if is_stale() => stale(store, old),
+        _ if has_other_token(store.compare, old) => return Ruling::leave(Outcome::Exists),
+        StoreMode::Set | StoreMode::Replace => fresh(store),
+        StoreMode::Append => kept(old, store.cas, NewValue::Appended(store.value)),
+        StoreMode::Prepend => kept(old, store.cas, NewValue::Prepended(store.value)),
+    };
+    Ruling::write(draft, Outcome::Stored)
 }
 
 /// The item for a value with an older token than the present one. It keeps the present expiry and
@@ -267,18 +247,6 @@ fn write_over<'a>(store: &StoreOp<'a>, old: &ExistingItem) -> Ruling<'a> {
 fn stale<'a>(store: &StoreOp<'a>, old: &Meta) -> ItemDraft<'a> {
     let recache = RecacheState { stale: true, won: old.recache.won };
     ItemDraft { expiry: old.expiry, recache, ..fresh(store) }
-}
-
-fn extend<'a>(
-    store: &StoreOp<'a>,
-    old: &ExistingItem,
-    compared: &TokenMatch,
-    value: NewValue<'a>,
-) -> Ruling<'a> {
-    if !matches!(compared, TokenMatch::Free | TokenMatch::Same) {
-        return Ruling::leave(Outcome::Exists);
-    }
-    Ruling::write(kept(&old.meta, store.cas, value), Outcome::Stored)
 }
 
 /// The old item's flags and expiry with a new value and CAS token.
@@ -289,7 +257,7 @@ fn kept<'a>(old: &Meta, cas: Option<u64>, value: NewValue<'a>) -> ItemDraft<'a> 
 
 fn delete_item<'a>(delete: &Delete, old: Option<&ExistingItem>) -> Ruling<'a> {
     let Some(ExistingItem { meta, .. }) = old else { return Ruling::leave(Outcome::NotFound) };
-    if !matches!(compare(delete.compare, meta), TokenMatch::Free | TokenMatch::Same) {
+    if has_other_token(delete.compare, meta) {
         return Ruling::leave(Outcome::Exists);
     }
     if !delete.invalidate && !delete.drop_value {
@@ -310,7 +278,7 @@ fn count_item<'a>(count: &Count, old: Option<&ExistingItem>) -> Ruling<'a> {
     if old.value_len == 0 {
         return Ruling::leave(Outcome::NotNumeric);
     }
-    if !matches!(compare(count.compare, &old.meta), TokenMatch::Free | TokenMatch::Same) {
+    if has_other_token(count.compare, &old.meta) {
         return Ruling::leave(Outcome::Exists);
     }
     let Some(number) = old.number else { return Ruling::leave(Outcome::NotNumeric) };

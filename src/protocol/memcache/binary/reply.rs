@@ -22,7 +22,7 @@ pub fn start(out: &mut Vec<u8>, to: &Header, status: Status, parts: &Parts<'_>, 
     out.extend_from_slice(&[REPLY_MAGIC, to.opcode]);
     out.extend_from_slice(&(parts.key.len() as u16).to_be_bytes());
     out.extend_from_slice(&[parts.extras.len() as u8, 0]);
-    out.extend_from_slice(&status.code().to_be_bytes());
+    out.extend_from_slice(&(status as u16).to_be_bytes());
     out.extend_from_slice(&(body_len as u32).to_be_bytes());
     out.extend_from_slice(&to.opaque.to_be_bytes());
     out.extend_from_slice(&parts.cas.to_be_bytes());

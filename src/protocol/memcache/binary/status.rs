@@ -1,54 +1,35 @@
 //! Status codes of binary replies.
 
-/// The status of a reply.
+/// The status of a reply, with its code in the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// The request succeeded.
-    Done,
+    Done = 0x00,
     /// The item does not exist.
-    NotFound,
+    NotFound = 0x01,
     /// The item already exists, or has another CAS token.
-    Exists,
+    Exists = 0x02,
     /// The value is too large.
-    TooLarge,
+    TooLarge = 0x03,
     /// The request is invalid.
-    Invalid,
+    Invalid = 0x04,
     /// There is no item to append to.
-    NotStored,
+    NotStored = 0x05,
     /// The value is not a number.
-    NotNumeric,
+    NotNumeric = 0x06,
     /// The connection is not authenticated, or authentication failed.
-    Unauthenticated,
+    Unauthenticated = 0x20,
     /// The command is unknown.
-    Unknown,
+    Unknown = 0x81,
     /// There is no memory for the item, even after evictions.
-    NoRoom,
+    NoRoom = 0x82,
     /// The server is overloaded.
-    Busy,
+    Busy = 0x85,
     /// A temporary failure: the client may retry.
-    Temporary,
+    Temporary = 0x86,
 }
 
 impl Status {
-    /// The code in the header.
-    #[must_use]
-    pub fn code(self) -> u16 {
-        match self {
-            Self::Done => 0x00,
-            Self::NotFound => 0x01,
-            Self::Exists => 0x02,
-            Self::TooLarge => 0x03,
-            Self::Invalid => 0x04,
-            Self::NotStored => 0x05,
-            Self::NotNumeric => 0x06,
-            Self::Unauthenticated => 0x20,
-            Self::Unknown => 0x81,
-            Self::NoRoom => 0x82,
-            Self::Busy => 0x85,
-            Self::Temporary => 0x86,
-        }
-    }
-
     /// The text that the reply contains.
     #[must_use]
     pub fn text(self) -> &'static [u8] {
