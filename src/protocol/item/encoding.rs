@@ -373,3 +373,71 @@ impl WireTtl {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::item::{Count, Delete, Get, Op, RecacheTerms, StoreOp};
+    use std::fmt::Debug;
+
+    #[track_caller]
+    fn assert_bytes<'a, T>(value: &T, bytes: &'a [u8])
+    where
+        T: Encode + BorrowDecode<'a, ()> + Debug + PartialEq,
+    {
+        let config = bincode::config::standard();
+        let mut encoded = [0; 32];
+        let len = bincode::encode_into_slice(value, &mut encoded, config).unwrap();
+        assert_eq!(&encoded[..len], bytes);
+        let (decoded, _) = bincode::borrow_decode_from_slice::<T, _>(bytes, config).unwrap();
+        assert_eq!(&decoded, value);
+    }
+
+    #[test]
+    fn operations_have_fixed_bytes() {
+        let at = |second| Some(Expiry::At(second));
+        let recache = Some(RecacheTerms { vivify: at(11), recache_s: Some(6), cas: Some(13) });
+        let get = Get { touch: at(10), recache, unseen: true };
+        assert_bytes(&Op::Get(get), &[0, 1, 10, 1, 1, 11, 1, 12, 1, 13, 1]);
+
+        let compare = Some(20);
+        let cas = Some(21);
+        let append = StoreOp::new(StoreMode::Append, b"v", Expiry::At(10));
+        let store = StoreOp { flags: 9, compare, cas, invalidate: true, vivify: at(11), ..append };
+        assert_bytes(&Op::Store(store), &[1, 3, 9, 10, 1, 20, 1, 21, 1, 1, 11, 1, b'v']);
+
+        let delete = Delete { compare, cas, flags: 9, expiry: at(10), ..Delete::default() };
+        let stale = Delete { invalidate: true, ..delete };
+        assert_bytes(&Op::Delete(stale), &[2, 1, 20, 1, 21, 1, 0, 9, 1, 10, 0]);
+        let emptied = Delete { drop_value: true, ..delete };
+        assert_bytes(&Op::Delete(emptied), &[2, 1, 20, 1, 21, 0, 1, 9, 1, 10, 0]);
+
+        let vivify = Some((8, Expiry::At(11)));
+        let count =
+            Count { kind: CountKind::Decrement, delta: 7, compare, cas, vivify, touch: at(10) };
+        assert_bytes(&Op::Arithmetic(count), &[3, 1, 7, 1, 20, 1, 21, 1, 8, 11, 1, 10]);
+        assert_bytes(&Op::Touch(Expiry::Never), &[4, 0]);
+    }
+
+    #[test]
+    fn responses_have_fixed_bytes() {
+        let response = |outcome| Response { outcome, ..Response::NOT_FOUND };
+        assert_bytes(&response(Outcome::Found { won: true, lost: false }), &[0, 1, 0, 0, 0]);
+        assert_bytes(&response(Outcome::Counted { number: 7, created: true }), &[6, 7, 1, 0, 0]);
+        for (outcome, bytes) in [
+            (Outcome::NotFound, [1, 0, 0]),
+            (Outcome::Stored, [2, 0, 0]),
+            (Outcome::NotStored, [3, 0, 0]),
+            (Outcome::Exists, [4, 0, 0]),
+            (Outcome::Deleted, [5, 0, 0]),
+            (Outcome::NotNumeric, [7, 0, 0]),
+            (Outcome::TooLarge, [8, 0, 0]),
+            (Outcome::NoRoom, [9, 0, 0]),
+        ] {
+            assert_bytes(&response(outcome), &bytes);
+        }
+        let with_ttl = |ttl| Response { old_ttl: Some(ttl), ..Response::NOT_FOUND };
+        assert_bytes(&with_ttl(Ttl::Forever), &[1, 0, 1, 0]);
+        assert_bytes(&with_ttl(Ttl::Seconds(7)), &[1, 0, 1, 1, 7]);
+    }
+}
