@@ -1,9 +1,10 @@
-//! How requests and responses are encoded between nodes, and in [multiplexed](crate::mux) connections. It
-//! is spelled out here, so that a change to their types cannot alter it by accident.
+//! How requests and responses are encoded between nodes, and in [multiplexed](crate::mux) connections. Most
+//! types derive their encoding, so the order of their fields and variants is part of it. The tests here pin the
+//! bytes, so that a change to a type cannot alter them by accident.
 
 use super::{
-    Count, CountKind, Delete, Expiry, Failure, Get, ItemFacts, Key, Op, Outcome, RecacheTerms,
-    Response, StoreMode, StoreOp, Ttl, Wanted, WantedValue,
+    CountKind, Expiry, Failure, ItemFacts, Key, Outcome, Response, StoreMode, Ttl, Wanted,
+    WantedValue,
 };
 use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
@@ -25,17 +26,45 @@ impl<'a, 'de: 'a, C> BorrowDecode<'de, C> for Key<'a> {
     }
 }
 
-impl Encode for Op<'_> {
+impl Encode for Expiry {
     #[inline]
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        WireOp::new(*self).encode(encoder)
+        self.to_word().encode(encoder)
     }
 }
 
-impl<'a, 'de: 'a, C> BorrowDecode<'de, C> for Op<'a> {
+impl<'de, C> BorrowDecode<'de, C> for Expiry {
     #[inline]
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
-        WireOp::borrow_decode(d)?.into_op()
+        u32::borrow_decode(d).map(Self::from_word)
+    }
+}
+
+impl Encode for StoreMode {
+    #[inline]
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        position(&STORE_MODES, *self).encode(encoder)
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for StoreMode {
+    #[inline]
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
+        variant(&STORE_MODES, u8::borrow_decode(d)?)
+    }
+}
+
+impl Encode for CountKind {
+    #[inline]
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        position(&COUNT_KINDS, *self).encode(encoder)
+    }
+}
+
+impl<'de, C> BorrowDecode<'de, C> for CountKind {
+    #[inline]
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
+        variant(&COUNT_KINDS, u8::borrow_decode(d)?)
     }
 }
 
@@ -72,9 +101,9 @@ impl<'de, C> BorrowDecode<'de, C> for Wanted {
 impl Encode for Response {
     #[inline]
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        WireOutcome::new(self.outcome).encode(encoder)?;
+        self.outcome.encode(encoder)?;
         self.item.map(WireItem::new).encode(encoder)?;
-        self.old_ttl.map(WireTtl::new).encode(encoder)
+        self.old_ttl.encode(encoder)
     }
 }
 
@@ -82,9 +111,9 @@ impl<'de, C> BorrowDecode<'de, C> for Response {
     #[inline]
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, DecodeError> {
         Ok(Self {
-            outcome: WireOutcome::borrow_decode(d)?.into_outcome(),
+            outcome: Outcome::borrow_decode(d)?,
             item: Option::borrow_decode(d)?.map(WireItem::into_facts),
-            old_ttl: Option::borrow_decode(d)?.map(WireTtl::into_ttl),
+            old_ttl: Option::borrow_decode(d)?,
         })
     }
 }
@@ -144,185 +173,11 @@ enum WireWantedValue {
     UpToUnless(NonZeroU32, u64),
 }
 
-/// An [`Op`], with each expiry as a word.
-#[derive(Encode, BorrowDecode)]
-enum WireOp<'a> {
-    Get {
-        touch: Option<u32>,
-        recache: Option<WireRecacheTerms>,
-        unseen: bool,
-    },
-    Store {
-        mode: u8,
-        flags: u32,
-        expiry: u32,
-        compare: Option<u64>,
-        cas: Option<u64>,
-        invalidate: bool,
-        vivify: Option<u32>,
-        value: &'a [u8],
-    },
-    Delete {
-        compare: Option<u64>,
-        cas: Option<u64>,
-        invalidate: bool,
-        drop_value: bool,
-        flags: u32,
-        expiry: Option<u32>,
-        is_from_remote: bool,
-    },
-    Count {
-        kind: u8,
-        delta: u64,
-        compare: Option<u64>,
-        cas: Option<u64>,
-        vivify: Option<(u64, u32)>,
-        touch: Option<u32>,
-    },
-    Touch(u32),
-}
-
-#[derive(Encode, BorrowDecode)]
-struct WireRecacheTerms {
-    vivify: Option<u32>,
-    recache_s: Option<i64>,
-    cas: Option<u64>,
-}
-
-impl<'a> WireOp<'a> {
-    #[inline]
-    fn new(op: Op<'a>) -> Self {
-        let word = |expiry: Option<Expiry>| expiry.map(Expiry::to_word);
-        match op {
-            Op::Get(Get { touch, recache, unseen }) => {
-                let recache = recache.map(|RecacheTerms { vivify, recache_s, cas }| {
-                    WireRecacheTerms { vivify: word(vivify), recache_s, cas }
-                });
-                Self::Get { touch: word(touch), recache, unseen }
-            }
-            Op::Store(StoreOp { mode, flags, expiry, value, compare, cas, invalidate, vivify }) => {
-                let mode = position(&STORE_MODES, mode);
-                let expiry = expiry.to_word();
-                let vivify = word(vivify);
-                Self::Store { mode, flags, expiry, compare, cas, invalidate, vivify, value }
-            }
-            Op::Delete(delete) => Self::Delete {
-                compare: delete.compare,
-                cas: delete.cas,
-                invalidate: delete.invalidate,
-                drop_value: delete.drop_value,
-                flags: delete.flags,
-                expiry: word(delete.expiry),
-                is_from_remote: delete.is_from_remote,
-            },
-            Op::Arithmetic(Count { kind, delta, compare, cas, vivify, touch }) => {
-                let kind = position(&COUNT_KINDS, kind);
-                let vivify = vivify.map(|(number, expiry)| (number, expiry.to_word()));
-                Self::Count { kind, delta, compare, cas, vivify, touch: word(touch) }
-            }
-            Op::Touch(expiry) => Self::Touch(expiry.to_word()),
-        }
-    }
-
-    #[inline]
-    fn into_op(self) -> Result<Op<'a>, DecodeError> {
-        let time = |word: Option<u32>| word.map(Expiry::from_word);
-        Ok(match self {
-            Self::Get { touch, recache, unseen } => {
-                let recache = recache.map(|WireRecacheTerms { vivify, recache_s, cas }| {
-                    RecacheTerms { vivify: time(vivify), recache_s, cas }
-                });
-                Op::Get(Get { touch: time(touch), recache, unseen })
-            }
-            Self::Store { mode, flags, expiry, compare, cas, invalidate, vivify, value } => {
-                let mode = variant(&STORE_MODES, mode)?;
-                let expiry = Expiry::from_word(expiry);
-                let vivify = time(vivify);
-                Op::Store(StoreOp { mode, flags, expiry, value, compare, cas, invalidate, vivify })
-            }
-            Self::Delete {
-                compare,
-                cas,
-                invalidate,
-                drop_value,
-                flags,
-                expiry,
-                is_from_remote,
-            } => {
-                let expiry = time(expiry);
-                Op::Delete(Delete {
-                    compare,
-                    cas,
-                    invalidate,
-                    drop_value,
-                    flags,
-                    expiry,
-                    is_from_remote,
-                })
-            }
-            Self::Count { kind, delta, compare, cas, vivify, touch } => {
-                let kind = variant(&COUNT_KINDS, kind)?;
-                let vivify = vivify.map(|(number, word)| (number, Expiry::from_word(word)));
-                Op::Arithmetic(Count { kind, delta, compare, cas, vivify, touch: time(touch) })
-            }
-            Self::Touch(word) => Op::Touch(Expiry::from_word(word)),
-        })
-    }
-}
-
-#[derive(Encode, BorrowDecode)]
-enum WireOutcome {
-    Found { won: bool, lost: bool },
-    NotFound,
-    Stored,
-    NotStored,
-    Exists,
-    Deleted,
-    Counted { number: u64, created: bool },
-    NotNumeric,
-    TooLarge,
-    NoRoom,
-}
-
-impl WireOutcome {
-    #[inline]
-    fn new(outcome: Outcome) -> Self {
-        match outcome {
-            Outcome::Found { won, lost } => Self::Found { won, lost },
-            Outcome::NotFound => Self::NotFound,
-            Outcome::Stored => Self::Stored,
-            Outcome::NotStored => Self::NotStored,
-            Outcome::Exists => Self::Exists,
-            Outcome::Deleted => Self::Deleted,
-            Outcome::Counted { number, created } => Self::Counted { number, created },
-            Outcome::NotNumeric => Self::NotNumeric,
-            Outcome::TooLarge => Self::TooLarge,
-            Outcome::NoRoom => Self::NoRoom,
-        }
-    }
-
-    #[inline]
-    fn into_outcome(self) -> Outcome {
-        match self {
-            Self::Found { won, lost } => Outcome::Found { won, lost },
-            Self::NotFound => Outcome::NotFound,
-            Self::Stored => Outcome::Stored,
-            Self::NotStored => Outcome::NotStored,
-            Self::Exists => Outcome::Exists,
-            Self::Deleted => Outcome::Deleted,
-            Self::Counted { number, created } => Outcome::Counted { number, created },
-            Self::NotNumeric => Outcome::NotNumeric,
-            Self::TooLarge => Outcome::TooLarge,
-            Self::NoRoom => Outcome::NoRoom,
-        }
-    }
-}
-
 #[derive(Encode, BorrowDecode)]
 struct WireItem {
     flags: u32,
     cas: u64,
-    ttl: WireTtl,
+    ttl: Ttl,
     idle_s: u32,
     was_fetched: bool,
     is_stale: bool,
@@ -334,7 +189,6 @@ impl WireItem {
     #[inline]
     fn new(item: ItemFacts) -> Self {
         let ItemFacts { flags, cas, ttl, idle_s, was_fetched, is_stale, .. } = item;
-        let ttl = WireTtl::new(ttl);
         let value_len = item.value_len as u32;
         let footprint = item.footprint as u32;
         Self { flags, cas, ttl, idle_s, was_fetched, is_stale, value_len, footprint }
@@ -342,35 +196,10 @@ impl WireItem {
 
     #[inline]
     fn into_facts(self) -> ItemFacts {
-        let Self { flags, cas, idle_s, was_fetched, is_stale, .. } = self;
-        let ttl = self.ttl.into_ttl();
+        let Self { flags, cas, ttl, idle_s, was_fetched, is_stale, .. } = self;
         let value_len = self.value_len as usize;
         let footprint = self.footprint as usize;
         ItemFacts { flags, cas, ttl, idle_s, was_fetched, is_stale, value_len, footprint }
-    }
-}
-
-#[derive(Clone, Copy, Encode, BorrowDecode)]
-enum WireTtl {
-    Forever,
-    Seconds(u32),
-}
-
-impl WireTtl {
-    #[inline]
-    fn new(ttl: Ttl) -> Self {
-        match ttl {
-            Ttl::Forever => Self::Forever,
-            Ttl::Seconds(seconds) => Self::Seconds(seconds),
-        }
-    }
-
-    #[inline]
-    fn into_ttl(self) -> Ttl {
-        match self {
-            Self::Forever => Ttl::Forever,
-            Self::Seconds(seconds) => Ttl::Seconds(seconds),
-        }
     }
 }
 

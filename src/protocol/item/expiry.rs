@@ -1,5 +1,6 @@
 //! Time for items: seconds for expiry, milliseconds for versions.
 
+use bincode::{BorrowDecode, Encode};
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
@@ -81,7 +82,7 @@ pub enum Expiry {
 }
 
 /// The time that an item has left. Unlike an [`Expiry`], it means the same on every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Ttl {
     /// The item does not expire.
     Forever,

@@ -1,9 +1,10 @@
 //! Operations on one key. Every client command for an item is translated to one of these.
 
 use super::{Expiry, Meta, Outcome, RecacheState, Timestamp, Version};
+use bincode::{BorrowDecode, Encode};
 
 /// One operation on one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Op<'a> {
     /// Read the item.
     Get(Get),
@@ -133,7 +134,7 @@ impl<'a> Op<'a> {
 }
 
 /// A read with its options.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Get {
     /// The new expiry of the item, if it should change.
     pub touch: Option<Expiry>,
@@ -145,7 +146,7 @@ pub struct Get {
 
 /// The terms for winning the right to recache. When readers find an item missing, stale or close to
 /// its expiry, one of them wins and has to fetch a fresh value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct RecacheTerms {
     /// Create a missing item with this expiry and an empty value. The reader that creates it wins.
     pub vivify: Option<Expiry>,
@@ -156,7 +157,7 @@ pub struct RecacheTerms {
 }
 
 /// A write of a value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct StoreOp<'a> {
     /// The condition of the write.
     pub mode: StoreMode,
@@ -164,8 +165,6 @@ pub struct StoreOp<'a> {
     pub flags: u32,
     /// When the item expires.
     pub expiry: Expiry,
-    /// The value, or the part to append or prepend.
-    pub value: &'a [u8],
     /// Write only if the item has this CAS token.
     pub compare: Option<u64>,
     /// The new CAS token, if the client chooses it.
@@ -174,6 +173,8 @@ pub struct StoreOp<'a> {
     pub invalidate: bool,
     /// If there is no item to append to, create one with this expiry.
     pub vivify: Option<Expiry>,
+    /// The value, or the part to append or prepend.
+    pub value: &'a [u8],
 }
 
 impl<'a> StoreOp<'a> {
@@ -183,7 +184,7 @@ impl<'a> StoreOp<'a> {
         let compare = None;
         let cas = None;
         let vivify = None;
-        Self { mode, flags: 0, expiry, value, compare, cas, invalidate: false, vivify }
+        Self { mode, flags: 0, expiry, compare, cas, invalidate: false, vivify, value }
     }
 
     /// Whether the write replaces any item, so that the old value is out of date even if the new one
@@ -216,7 +217,7 @@ pub enum StoreMode {
 }
 
 /// A delete, or a request to mark an item stale.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Delete {
     /// Delete only if the item has this CAS token.
     pub compare: Option<u64>,
@@ -235,7 +236,7 @@ pub struct Delete {
 }
 
 /// An increment or a decrement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct Count {
     /// The direction.
     pub kind: CountKind,

@@ -5,6 +5,7 @@ use super::{
     Count, CountKind, Delete, Expiry, Get, Meta, Op, RecacheState, RecacheTerms, Timestamp,
 };
 use super::{StoreMode, StoreOp};
+use bincode::{BorrowDecode, Encode};
 
 /// The existing item, as far as a decision depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +19,7 @@ pub struct ExistingItem {
 }
 
 /// The outcome of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum Outcome {
     /// The item exists, or was just created for the reader that won it.
     Found {
