@@ -3,7 +3,7 @@
 use crate::cluster_options::ClusterOptions;
 use ringcached_calls::OverviewCell;
 use ringcached_cluster::ClusterSettings;
-use ringcached_replication::Namespaces;
+use ringcached_replication::{Namespaces, ReplicationParts};
 use ringcached_store::Store;
 use ringcached_sync::Locked;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,18 +21,13 @@ pub struct NodeConfiguration {
 }
 
 impl NodeConfiguration {
-    pub(crate) fn new(
-        configured: ClusterSettings,
-        store: &Arc<Store>,
-        namespaces: &Arc<Namespaces>,
-        overviews: &Arc<OverviewCell>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, configured: ClusterSettings) -> Self {
         Self {
             configured: Mutex::new(configured),
             members_seen: AtomicUsize::new(0),
-            store: Arc::clone(store),
-            namespaces: Arc::clone(namespaces),
-            overviews: Arc::clone(overviews),
+            store: Arc::clone(&parts.store),
+            namespaces: Arc::clone(&parts.namespaces),
+            overviews: Arc::clone(&parts.overviews),
         }
     }
 

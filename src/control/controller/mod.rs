@@ -41,7 +41,7 @@ use crate::upkeep::floor_spreader::FloorSpreader;
 use crate::upkeep::namespaces::NamespaceWatch;
 use crate::upkeep::outbox_closing::OutboxClosing;
 use crate::upkeep::removal_hand_over::RemovalHandOver;
-use crate::wiring::{self, ControlParts};
+use crate::wiring::ControlParts;
 use pace::{SleepTimer, TickPace};
 use ringcached_calls::Peers;
 use ringcached_cluster::{
@@ -52,10 +52,9 @@ use ringcached_gossip::IdInUse;
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::epochs::EpochReport;
-use ringcached_remotes::Remotes;
 use ringcached_replication::{
-    Authority, ClusterClock, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer,
-    ReadSharing, ReplicationParts, Served, WorkInFlight, Worker,
+    Authority, Flushes, Inspector, InvalidMessage, MemoryLimit, PeerServer, ReadSharing,
+    ReplicationParts, Served, WorkInFlight, Worker,
 };
 use ringcached_ring::{NodeId, Ring, RingError};
 use ringcached_telemetry::Clock;
@@ -83,7 +82,7 @@ pub struct Controller {
     namespaces: NamespaceWatch,
     floors: FloorSpreader,
     removals: Option<RemovalHandOver>,
-    closing: Option<OutboxClosing>,
+    closing: OutboxClosing,
     /// The secrets that this node has, and is going to announce.
     secrets: HeldSecrets<SecretId>,
     /// Whether the last tick reported so many reads to other owners that a long one would lose some.
@@ -92,13 +91,11 @@ pub struct Controller {
     out: EffectQueue,
 
     clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
     authority: Arc<Authority>,
     work: WorkInFlight,
     peers: Arc<Peers>,
     flushes: Arc<Flushes>,
     memory: Arc<MemoryLimit>,
-    remotes: Arc<Remotes>,
     configuration: Arc<NodeConfiguration>,
     drain: DrainHandle,
 }
@@ -116,13 +113,7 @@ impl Controller {
         inspector: Arc<dyn Inspector>,
     ) -> Self {
         let started = parts.clock.now();
-        let mut follower = RingFollower::new(
-            &parts.authority,
-            &parts.work,
-            &parts.peers,
-            &parts.clock,
-            config.saved_ring.clone(),
-        );
+        let mut follower = RingFollower::new(parts, config.saved_ring.clone());
         if info.state == NodeState::Serving
             && let Ok(rings) = Bootstrap::alone(&info).rings(&config.layout)
         {
@@ -133,17 +124,11 @@ impl Controller {
             // No waker is needed: the controller polls on every tick and after every batch of frames.
             server: PeerServer::new(parts, &worker, inspector, || {}),
             reads: ReadSharing::new(parts),
-            clocks: ClockWatch::new(info.node, &parts.cluster_clock, &parts.peers, started),
-            namespaces: NamespaceWatch::new(
-                parts.me,
-                &parts.store,
-                &parts.view,
-                &parts.namespaces,
-                started,
-            ),
-            floors: FloorSpreader::new(&parts.store, &parts.peers, &parts.clock),
+            clocks: ClockWatch::new(parts, info.node, started),
+            namespaces: NamespaceWatch::new(parts, started),
+            floors: FloorSpreader::new(parts),
             removals: None,
-            closing: None,
+            closing: OutboxClosing::new(parts),
             secrets: info.secrets,
             reconciler: Reconciler::new(
                 &config,
@@ -156,14 +141,8 @@ impl Controller {
             ),
             follower,
             coordinator: Coordinator::new(started, config.grace),
-            leaver: Leaver::new(
-                &control.drain,
-                &control.risks,
-                &parts.store,
-                &parts.view,
-                &parts.clock,
-            ),
-            withdrawal: wiring::withdrawal(parts, control, &config),
+            leaver: Leaver::new(parts, control),
+            withdrawal: Withdrawal::new(parts, &control.drain, &config),
             unlinked: UnlinkedPeers::new(config.detection_time),
             joiner: Joiner::new(config, &parts.authority, started),
             exits: ExitProbes::default(),
@@ -173,13 +152,11 @@ impl Controller {
             out: EffectQueue::default(),
             worker,
             clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
             authority: Arc::clone(&parts.authority),
             work: parts.work.clone(),
             peers: Arc::clone(&parts.peers),
             flushes: Arc::clone(&parts.flushes),
             memory: Arc::clone(&parts.memory),
-            remotes: Arc::clone(&parts.remotes),
             configuration: Arc::clone(&control.configuration),
             drain: control.drain.clone(),
         };
@@ -806,29 +783,13 @@ impl Controller {
     /// Hands the keys that are still to be removed, here or in remotes, over to other nodes, after
     /// [`Controller::poll_shutdown`]. Returns true once that has ended, which it does within a time limit.
     pub fn poll_invalidations_handed_over(&mut self) -> bool {
-        // Both run side by side, so that their time limits don't add up.
-        self.poll_removals_handed_over() & self.poll_outbox_closed()
-    }
-
-    fn poll_removals_handed_over(&mut self) -> bool {
         let now = self.clock.now();
         let removals = self.worker.removals();
         let membership = self.reconciler.known().membership();
         let begin = || RemovalHandOver::begin(removals, membership.live_others(), now);
+        // Both run side by side, so that their time limits don't add up.
         self.removals.get_or_insert_with(begin).poll(removals, now, &mut self.out)
-    }
-
-    fn poll_outbox_closed(&mut self) -> bool {
-        let begin = || {
-            OutboxClosing::begin(
-                &self.remotes,
-                &self.peers,
-                &self.clock,
-                &self.cluster_clock,
-                &self.reconciler.known().membership().live_others(),
-            )
-        };
-        !self.remotes.has_targets() || self.closing.get_or_insert_with(begin).poll(&mut self.out)
+            & self.closing.poll(membership, &mut self.out)
     }
 }
 

@@ -14,9 +14,10 @@ use crate::knowledge::Knowledge;
 use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::state::ControlState;
 use crate::timing::RESTART_TIME;
+use crate::wiring::ControlParts;
 use ringcached_cluster::{Liveness, Membership, NodeInfo, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::SharedView;
+use ringcached_replication::{ReplicationParts, SharedView};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
@@ -34,19 +35,13 @@ pub(crate) struct Leaver {
 }
 
 impl Leaver {
-    pub(crate) fn new(
-        drain: &DrainHandle,
-        risks: &RiskAssessor,
-        store: &Arc<Store>,
-        view: &SharedView,
-        clock: &Arc<Clock>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, control: &ControlParts) -> Self {
         Self {
-            drain: drain.clone(),
-            risks: risks.clone(),
-            store: Arc::clone(store),
-            view: view.clone(),
-            clock: Arc::clone(clock),
+            drain: control.drain.clone(),
+            risks: control.risks.clone(),
+            store: Arc::clone(&parts.store),
+            view: parts.view.clone(),
+            clock: Arc::clone(&parts.clock),
             since: None,
         }
     }

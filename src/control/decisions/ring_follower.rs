@@ -15,7 +15,7 @@ use ringcached_cluster::{
 };
 use ringcached_links::Link;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Authority, Barrier, WorkInFlight};
+use ringcached_replication::{Authority, Barrier, ReplicationParts, WorkInFlight};
 use ringcached_ring::{NodeId, Ring};
 use ringcached_telemetry::Clock;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,18 +89,12 @@ struct WaitingCoordinator {
 }
 
 impl RingFollower {
-    pub(crate) fn new(
-        authority: &Arc<Authority>,
-        work: &WorkInFlight,
-        peers: &Arc<Peers>,
-        clock: &Arc<Clock>,
-        saved: Option<Ring>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, saved: Option<Ring>) -> Self {
         Self {
-            authority: Arc::clone(authority),
-            work: work.clone(),
-            peers: Arc::clone(peers),
-            clock: Arc::clone(clock),
+            authority: Arc::clone(&parts.authority),
+            work: parts.work.clone(),
+            peers: Arc::clone(&parts.peers),
+            clock: Arc::clone(&parts.clock),
             former: saved.map(FormerRing::saved),
             former_sent_in: None,
             pending: None,

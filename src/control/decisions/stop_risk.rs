@@ -2,7 +2,7 @@
 
 use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::{Liveness, Member, NodeInfo, NodeState, RingPhase, StopImpact};
-use ringcached_replication::{Repairs, SharedView};
+use ringcached_replication::{Repairs, ReplicationParts, SharedView};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_sync::SlotSet;
@@ -40,21 +40,14 @@ pub struct RiskAssessor {
 }
 
 impl RiskAssessor {
-    pub(crate) fn new(
-        me: NodeId,
-        view: &SharedView,
-        store: &Arc<Store>,
-        overviews: &Arc<OverviewCell>,
-        peers: &Arc<Peers>,
-        repairs: &Arc<Repairs>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
         Self {
-            me,
-            view: view.clone(),
-            store: Arc::clone(store),
-            overviews: Arc::clone(overviews),
-            peers: Arc::clone(peers),
-            repairs: Arc::clone(repairs),
+            me: parts.me,
+            view: parts.view.clone(),
+            store: Arc::clone(&parts.store),
+            overviews: Arc::clone(&parts.overviews),
+            peers: Arc::clone(&parts.peers),
+            repairs: Arc::clone(&parts.repairs),
         }
     }
 

@@ -11,6 +11,7 @@ use ringcached_calls::Peers;
 use ringcached_cluster::{Impairment, StarvationMeter};
 use ringcached_links::CALL_MS;
 use ringcached_protocol::item::Timestamp;
+use ringcached_replication::ReplicationParts;
 use ringcached_ring::NodeId;
 use ringcached_telemetry::{HUNG_AFTER, Heartbeats, Threads};
 use std::collections::BTreeMap;
@@ -51,15 +52,11 @@ struct NeighbourProbe {
 }
 
 impl Symptoms {
-    pub(crate) fn new(
-        heartbeats: &Arc<Heartbeats>,
-        threads: Threads,
-        detection_time: Duration,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, detection_time: Duration) -> Self {
         let probe_wait = (detection_time / 2).max(SILENCE_MIN);
         Self {
-            heartbeats: Arc::clone(heartbeats),
-            threads,
+            heartbeats: Arc::clone(&parts.telemetry.heartbeats),
+            threads: parts.threads,
             starvation: StarvationMeter::default(),
             next_check_at: Timestamp::default(),
             silent_checks: 0,
@@ -185,15 +182,7 @@ mod tests {
             let clock_ms = Arc::new(AtomicU64::new(START_MS));
             let parts = parts_of(&[NodeId(1)], &clock_ms);
             parts.telemetry.heartbeats.beat(thread(&parts), parts.clock.now());
-            Self {
-                symptoms: Symptoms::new(
-                    &parts.telemetry.heartbeats,
-                    parts.threads,
-                    Duration::from_secs(3),
-                ),
-                parts,
-                clock_ms,
-            }
+            Self { symptoms: Symptoms::new(&parts, Duration::from_secs(3)), parts, clock_ms }
         }
 
         /// Lets the control thread run for this long, and returns what it found last.

@@ -4,6 +4,7 @@
 //! it a new generation when it returns. So failover and catch-up are those of a node that stalled.
 
 use crate::change::Change;
+use crate::config::ControllerConfig;
 use crate::decisions::symptoms::Symptoms;
 use crate::draining::{DrainHandle, HandOverScope};
 use crate::effects::{ControlEffect, EffectQueue};
@@ -15,7 +16,7 @@ use ringcached_cluster::{
     Cover, Fitness, FitnessInput, FitnessJudge, Impairment, Liveness, NodeState, Quorum,
 };
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::SharedView;
+use ringcached_replication::{ReplicationParts, SharedView};
 use ringcached_ring::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,21 +33,17 @@ pub(crate) struct Withdrawal {
 
 impl Withdrawal {
     pub(crate) fn new(
-        view: &SharedView,
+        parts: &ReplicationParts,
         drain: &DrainHandle,
-        peers: &Arc<Peers>,
-        min_nodes_for_writes: usize,
-        symptoms: Symptoms,
-        detection_time: Duration,
+        config: &ControllerConfig,
     ) -> Self {
-        let judge = FitnessJudge::new((detection_time / 3).max(REACTION_TIME));
         Self {
-            view: view.clone(),
+            view: parts.view.clone(),
             drain: drain.clone(),
-            peers: Arc::clone(peers),
-            min_nodes_for_writes,
-            symptoms,
-            judge,
+            peers: Arc::clone(&parts.peers),
+            min_nodes_for_writes: config.min_nodes_for_writes,
+            symptoms: Symptoms::new(parts, config.detection_time),
+            judge: FitnessJudge::new((config.detection_time / 3).max(REACTION_TIME)),
         }
     }
 

@@ -3,7 +3,7 @@
 //! Every live owner has every acknowledged write, so the next primary needs no data. It only has to
 //! wait until the leases of the failed node have ended, because that node may still be alive.
 
-use ringcached_replication::{Authority, Router};
+use ringcached_replication::{Authority, ReplicationParts, Router};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
@@ -28,17 +28,15 @@ pub(crate) struct HeldBackSlots {
 
 impl HeldBackSlots {
     pub(crate) fn new(
+        parts: &ReplicationParts,
         router: &Rc<Router>,
-        authority: &Arc<Authority>,
-        store: &Arc<Store>,
-        clock: &Arc<Clock>,
         failovers: &Arc<FailoverCounters>,
     ) -> Self {
         Self {
             router: Rc::clone(router),
-            authority: Arc::clone(authority),
-            store: Arc::clone(store),
-            clock: Arc::clone(clock),
+            authority: Arc::clone(&parts.authority),
+            store: Arc::clone(&parts.store),
+            clock: Arc::clone(&parts.clock),
             failovers: Arc::clone(failovers),
             held_back_since: None,
             may_copies_differ: false,
@@ -136,13 +134,7 @@ mod tests {
         let elapsed = move || Duration::from_millis(ticks.load(Ordering::Relaxed) - START_MS);
         let parts = parts_with_clock(&[ME, OTHER], clock_at(&clock_ms).with_elapsed(elapsed));
         let failovers = Arc::default();
-        let mut failover = HeldBackSlots::new(
-            Worker::new(&parts, 0).router(),
-            &parts.authority,
-            &parts.store,
-            &parts.clock,
-            &failovers,
-        );
+        let mut failover = HeldBackSlots::new(&parts, Worker::new(&parts, 0).router(), &failovers);
         failover.release_slots();
         assert_eq!(failovers.counts().0, 0, "no node has failed");
         failover.peers_stopped_executing([OTHER]);

@@ -23,7 +23,7 @@ use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::CallOutcome;
 use ringcached_cluster::ReadFrom;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Authority, LATE_DETECTION, Mirrors};
+use ringcached_replication::{Authority, LATE_DETECTION, Mirrors, ReplicationParts};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use std::collections::BTreeMap;
@@ -101,23 +101,17 @@ struct RequestedLease {
 
 impl PrimaryLeases {
     /// `term` is the time within which a failed node is normally detected.
-    pub(crate) fn new(
-        authority: &Arc<Authority>,
-        mirrors: &Arc<Mirrors>,
-        clock: &Arc<Clock>,
-        read_from: ReadFrom,
-        term: Duration,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, term: Duration) -> Self {
         let term = term.min(TERM_MAX);
-        authority.leases().set_term(term);
+        parts.authority.leases().set_term(term);
         Self {
-            authority: Arc::clone(authority),
-            mirrors: Arc::clone(mirrors),
-            clock: Arc::clone(clock),
-            read_from,
+            authority: Arc::clone(&parts.authority),
+            mirrors: Arc::clone(&parts.mirrors),
+            clock: Arc::clone(&parts.clock),
+            read_from: parts.config.read_from,
             term,
             timing: LeaseTiming::new(term, 0),
-            inherited_until: clock.now() + peer_lease_max(term),
+            inherited_until: parts.clock.now() + peer_lease_max(term),
             wants_reads: false,
             granted: BTreeMap::new(),
             requested: BTreeMap::new(),
@@ -280,7 +274,6 @@ impl PrimaryLeases {
 mod tests {
     use super::*;
     use ringcached_cluster::ClusterView;
-    use ringcached_replication::ReplicationParts;
     use ringcached_replication::testing::{START_MS, parts_of, tick};
     use ringcached_ring::{KeyHash, Layout, Node, Ring};
     use std::sync::atomic::AtomicU64;
@@ -332,16 +325,7 @@ mod tests {
 
     fn begin() -> (Arc<ReplicationParts>, PrimaryLeases) {
         let parts = parts_of(&[ME], &Arc::new(AtomicU64::new(START_MS)));
-        (
-            Arc::clone(&parts),
-            PrimaryLeases::new(
-                &parts.authority,
-                &parts.mirrors,
-                &parts.clock,
-                parts.config.read_from,
-                TERM,
-            ),
-        )
+        (Arc::clone(&parts), PrimaryLeases::new(&parts, TERM))
     }
 
     #[test]

@@ -9,7 +9,7 @@ pub(crate) mod read_leases;
 pub(crate) mod watchers;
 
 use crate::effects::EffectQueue;
-use crate::failover::held_back::HeldBackSlots;
+use crate::failover::held_back::{FailoverCounters, HeldBackSlots};
 use crate::knowledge::Knowledge;
 use crate::transmit::ControlReply;
 use leases::PrimaryLeases;
@@ -17,7 +17,7 @@ use read_leases::ReadLeases;
 use ringcached_calls::Peers;
 use ringcached_cluster::{Cause, MemberChange, MemberChangeKind, NodeState, RingState};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Barrier, Router, WorkInFlight};
+use ringcached_replication::{Barrier, ReplicationParts, Router, WorkInFlight};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::LeaseRequest;
@@ -41,22 +41,19 @@ pub(crate) struct Takeover {
 
 impl Takeover {
     pub(crate) fn new(
-        leases: PrimaryLeases,
-        read_leases: ReadLeases,
-        held_back: HeldBackSlots,
+        parts: &ReplicationParts,
         router: &Rc<Router>,
-        peers: &Arc<Peers>,
-        work: &WorkInFlight,
-        clock: &Arc<Clock>,
+        failovers: &Arc<FailoverCounters>,
+        term: Duration,
     ) -> Self {
         Self {
             router: Rc::clone(router),
-            peers: Arc::clone(peers),
-            work: work.clone(),
-            clock: Arc::clone(clock),
-            leases,
-            read_leases,
-            held_back,
+            peers: Arc::clone(&parts.peers),
+            work: parts.work.clone(),
+            clock: Arc::clone(&parts.clock),
+            leases: PrimaryLeases::new(parts, term),
+            read_leases: ReadLeases::new(parts, term),
+            held_back: HeldBackSlots::new(parts, router, failovers),
             barriers: Vec::new(),
         }
     }

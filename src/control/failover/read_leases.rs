@@ -9,7 +9,7 @@ use crate::effects::EffectQueue;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Readers, Repairs, give_up_invalidations};
+use ringcached_replication::{Readers, Repairs, ReplicationParts, give_up_invalidations};
 use ringcached_ring::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,10 +33,10 @@ struct ReadGrant {
 }
 
 impl ReadLeases {
-    pub(crate) fn new(readers: &Arc<Readers>, repairs: &Arc<Repairs>, term: Duration) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, term: Duration) -> Self {
         Self {
-            readers: Arc::clone(readers),
-            repairs: Arc::clone(repairs),
+            readers: Arc::clone(&parts.readers),
+            repairs: Arc::clone(&parts.repairs),
             mirror_lease: term / MIRROR_LEASES_PER_TERM,
             granted: BTreeMap::new(),
         }

@@ -11,7 +11,7 @@ use crate::timing::BRIEF_PAUSE;
 use crate::transmit::ControlNotice;
 use ringcached_cluster::{NodeInfo, Quorum};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Authority, Router};
+use ringcached_replication::{Authority, ReplicationParts, Router};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::{FencingMessage, NodeGeneration};
@@ -46,16 +46,15 @@ struct KnownFacts<'a> {
 
 impl WatcherLeases {
     pub(crate) fn new(
-        authority: &Arc<Authority>,
+        parts: &ReplicationParts,
         router: &Rc<Router>,
-        clock: &Arc<Clock>,
         failovers: &Arc<FailoverCounters>,
         config: &ControllerConfig,
     ) -> Self {
         Self {
-            authority: Arc::clone(authority),
+            authority: Arc::clone(&parts.authority),
             router: Rc::clone(router),
-            clock: Arc::clone(clock),
+            clock: Arc::clone(&parts.clock),
             failovers: Arc::clone(failovers),
             mode: config.failover,
             detection_time: config.detection_time,

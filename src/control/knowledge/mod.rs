@@ -20,6 +20,7 @@ use ringcached_cluster::{
 };
 use ringcached_protocol::item::Timestamp;
 use ringcached_recovery::Situation;
+use ringcached_replication::{Authority, ReplicationParts};
 use ringcached_ring::{Layout, NodeId, Ring, RingError};
 use ringcached_telemetry::Clock;
 use ringcached_wire::NodeGeneration;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 /// The facts from which the view is built, and on which all decisions rest.
 pub(crate) struct Knowledge {
+    authority: Arc<Authority>,
     peers: Arc<Peers>,
     configuration: Arc<NodeConfiguration>,
     clock: Arc<Clock>,
@@ -52,15 +54,15 @@ impl Knowledge {
     pub(crate) fn new(
         config: &ControllerConfig,
         info: NodeInfo,
-        peers: &Arc<Peers>,
+        parts: &ReplicationParts,
         configuration: &Arc<NodeConfiguration>,
-        clock: &Arc<Clock>,
         started: Timestamp,
     ) -> Self {
         Self {
-            peers: Arc::clone(peers),
+            authority: Arc::clone(&parts.authority),
+            peers: Arc::clone(&parts.peers),
             configuration: Arc::clone(configuration),
-            clock: Arc::clone(clock),
+            clock: Arc::clone(&parts.clock),
             layout: config.layout,
             detection_time: config.detection_time,
             membership: Membership::new(info.node, started, config.grace),
@@ -202,14 +204,14 @@ impl Knowledge {
     }
 
     /// What recovery needs to know.
-    pub(crate) fn situation(&self, lacks_write_quorum: bool) -> Situation<'_> {
+    pub(crate) fn situation(&self) -> Situation<'_> {
         Situation {
             me: self.info(),
             stage: self.lifecycle().stage(),
             rings: self.rings(),
             membership: &self.membership,
             peers: &self.peers,
-            lacks_write_quorum,
+            lacks_write_quorum: self.authority.lacks_write_quorum(),
         }
     }
 
@@ -254,7 +256,7 @@ impl Knowledge {
 
     /// The nodes that are gone for good, because they have drained or were dismissed.
     pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
-        let situation = self.situation(false);
+        let situation = self.situation();
         let members = self.members().iter().map(|(node, _)| node);
         let drained = members.filter(|&node| situation.has_drained(node));
         drained.chain(self.membership.dismissed().iter().copied()).collect()
@@ -287,7 +289,7 @@ impl Knowledge {
     pub(crate) fn may_be_cut_off(&self) -> bool {
         let owners = self.rings().map_or(&[][..], RingState::read_nodes);
         let is_silent =
-            |node| self.situation(false).is_silent(node, self.detection_time, self.clock.now());
+            |node| self.situation().is_silent(node, self.detection_time, self.clock.now());
         Quorum::among(owners.iter().map(|owner| owner.id), is_silent).is_at_least_half()
     }
 

@@ -89,7 +89,9 @@ impl Reconciler {
             self.apply_member_change(change, out);
         }
         if only_suspicions {
-            self.view.publish_suspicions(&self.known, out);
+            // A suspect keeps its slots, so the view stays. A new one would drop all mirrors, and raise
+            // the load just when a node is slow.
+            self.view.update_partition_claim(&self.known, out);
             self.publish_overview();
             return Ok(());
         }
@@ -139,8 +141,7 @@ impl Reconciler {
             }
             MemberChangeKind::Returned | MemberChangeKind::Found => {
                 self.rediscovery.found(node);
-                self.recovery
-                    .mark_absent(node, &self.known.situation(self.authority.lacks_write_quorum()));
+                self.recovery.mark_absent(node, &self.known.situation());
                 // A node that was down may have kept links, which cannot outlive its generation. If
                 // the next view counted on them, the writes with copies on them would fail.
                 if let Some(peer) = self.peers.get(node) {

@@ -27,8 +27,7 @@ impl Reconciler {
 
     /// Shows operators the nodes for which recovery waits, and these `seeds`.
     pub(crate) fn show_awaited(&self, seeds: Vec<NodeId>) {
-        let mut awaited =
-            self.recovery.awaited_nodes(&self.known.situation(self.authority.lacks_write_quorum()));
+        let mut awaited = self.recovery.awaited_nodes(&self.known.situation());
         awaited.extend(seeds);
         self.status.set_awaited(&awaited, &self.known);
     }
@@ -53,7 +52,7 @@ impl Reconciler {
             &Situation<'_>,
         ) -> Vec<RecoveryCommand<JournalWait>>,
     ) {
-        let situation = self.known.situation(self.authority.lacks_write_quorum());
+        let situation = self.known.situation();
         for command in step(&mut self.recovery, &situation) {
             self.obey(command, out);
         }

@@ -8,11 +8,12 @@ use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use crate::roster::ClientRoster;
 use crate::transmit::ControlNotice;
+use crate::wiring::ControlParts;
 use ringcached_calls::{ClusterOverview, OverviewCell};
 use ringcached_cluster::{
     Cause, Member, MemberChange, MemberChangeKind, MemberFacts, NodeInfo, NodeState, RingState,
 };
-use ringcached_replication::ClusterClock;
+use ringcached_replication::{ClusterClock, ReplicationParts};
 use ringcached_report::{Departure, Fate};
 use ringcached_ring::NodeId;
 use ringcached_sync::{Locked, Published};
@@ -36,17 +37,15 @@ pub(crate) struct StatusBoard {
 
 impl StatusBoard {
     pub(crate) fn new(
-        overviews: &Arc<OverviewCell>,
-        roster: &Published<ClientRoster>,
-        departures: &Arc<Mutex<Departures>>,
-        cluster_clock: &ClusterClock,
+        parts: &ReplicationParts,
+        control: &ControlParts,
         discovery: DiscoveryScope,
     ) -> Self {
         Self {
-            overviews: Arc::clone(overviews),
-            roster: roster.clone(),
-            departures: Arc::clone(departures),
-            cluster_clock: cluster_clock.clone(),
+            overviews: Arc::clone(&parts.overviews),
+            roster: control.roster.clone(),
+            departures: Arc::clone(&control.departures),
+            cluster_clock: parts.cluster_clock.clone(),
             discovery,
             overdue_nodes: Vec::new(),
             join_wait: None,

@@ -6,7 +6,9 @@ use crate::knowledge::Knowledge;
 use ringcached_cluster::{
     Capability, ClusterView, Liveness, Member, NodeInfo, NodeState, PartitionClaim,
 };
-use ringcached_replication::{Authority, ClusterClock, Mirrors, Receipts, SharedView};
+use ringcached_replication::{
+    Authority, ClusterClock, Mirrors, Receipts, ReplicationParts, SharedView,
+};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use std::sync::Arc;
@@ -25,21 +27,14 @@ pub(crate) struct ViewPublisher {
 }
 
 impl ViewPublisher {
-    pub(crate) fn new(
-        view: &SharedView,
-        authority: &Arc<Authority>,
-        mirrors: &Arc<Mirrors>,
-        receipts: &Arc<Receipts>,
-        clock: &Arc<Clock>,
-        cluster_clock: &ClusterClock,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
         Self {
-            view: view.clone(),
-            authority: Arc::clone(authority),
-            mirrors: Arc::clone(mirrors),
-            receipts: Arc::clone(receipts),
-            clock: Arc::clone(clock),
-            cluster_clock: cluster_clock.clone(),
+            view: parts.view.clone(),
+            authority: Arc::clone(&parts.authority),
+            mirrors: Arc::clone(&parts.mirrors),
+            receipts: Arc::clone(&parts.receipts),
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
             claim: PartitionClaim::NEWCOMER,
             write_quorum: 0,
         }
@@ -121,12 +116,6 @@ impl ViewPublisher {
 
     pub(crate) fn invalidate_mirrors(&self) {
         self.mirrors.invalidate_all();
-    }
-
-    /// A suspect keeps its slots, so the view stays. A new one would drop all mirrors, and raise
-    /// the load just when a node is slow.
-    pub(crate) fn publish_suspicions(&mut self, known: &Knowledge, out: &mut EffectQueue) {
-        self.update_partition_claim(known, out);
     }
 }
 

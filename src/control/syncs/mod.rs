@@ -1,22 +1,23 @@
 //! Decides which peers this node syncs, and when. [`SlotSync`] does the syncing.
 
-pub(crate) mod baseline;
+mod baseline;
 mod digests;
 pub(crate) mod ring_transfers;
-pub(crate) mod slot_sync;
+mod slot_sync;
 
 use crate::effects::EffectQueue;
 use crate::knowledge::Knowledge;
 use baseline::SyncBaseline;
-use ringcached_cluster::{ClusterView, MemberChange, MemberChangeKind, NodeState};
+use ringcached_cluster::{ClusterView, MemberChange, MemberChangeKind, NodeInfo, NodeState};
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Repairs, Router};
+use ringcached_replication::{Repairs, ReplicationParts, Router};
 use ringcached_ring::NodeId;
 use slot_sync::SlotSync;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The syncs that this node owes its peers.
 pub(crate) struct PeerSyncs {
@@ -64,15 +65,22 @@ pub(crate) struct SyncInput {
 
 impl PeerSyncs {
     pub(crate) fn new(
-        repairs: &Arc<Repairs>,
+        parts: &ReplicationParts,
         router: &Rc<Router>,
-        sync: SlotSync,
-        baseline: SyncBaseline,
+        info: &NodeInfo,
+        detection_time: Duration,
+        started: Timestamp,
     ) -> Self {
+        let mut baseline = SyncBaseline::new(detection_time);
+        // A node only stops once the others have caught up with it, which was after its newest item.
+        if info.is_warm {
+            let newest_ms = parts.store.versions().last_version().unix_ms();
+            baseline.set(Timestamp::from_unix_ms(newest_ms), info.saved_ring);
+        }
         Self {
-            repairs: Arc::clone(repairs),
+            repairs: Arc::clone(&parts.repairs),
             router: Rc::clone(router),
-            sync,
+            sync: SlotSync::new(parts, router, started),
             baseline,
             begun: BTreeMap::new(),
             joins: BTreeMap::new(),
@@ -137,10 +145,15 @@ impl PeerSyncs {
         }
     }
 
+    /// Syncs a node that has joined or returned: it may lack anything that it owns.
     fn sync_peer(&mut self, node: NodeId, known: &Knowledge) {
         self.joins.extend(JoinId::of(node, known).map(|join| (node, join)));
         self.baseline.record_catch_up(node, generation_of(node, known));
-        self.sync.sync_node(node, known.membership().info_version(node), known.ring_fingerprint());
+        // Slots that the node is only about to own are transferred by the plan of the ring change,
+        // each from one owner.
+        self.sync.catch_up(node, self.router.slots_of(node));
+        let announced = known.membership().info_version(node);
+        self.sync.notify_when_synced(node, announced, known.ring_fingerprint());
     }
 
     /// Sends a node whatever it lacks of the slots that both keep.

@@ -2,7 +2,7 @@
 
 use crate::knowledge::Knowledge;
 use ringcached_cluster::{Primaries, RingPhase, RingState};
-use ringcached_replication::{Namespaces, Repairs, Router};
+use ringcached_replication::{Namespaces, Repairs, ReplicationParts, Router};
 use ringcached_ring::{Node, NodeId};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -22,15 +22,11 @@ pub(crate) struct RingTransfers {
 }
 
 impl RingTransfers {
-    pub(crate) fn new(
-        router: &Rc<Router>,
-        repairs: &Arc<Repairs>,
-        namespaces: &Arc<Namespaces>,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, router: &Rc<Router>) -> Self {
         Self {
             router: Rc::clone(router),
-            repairs: Arc::clone(repairs),
-            namespaces: Arc::clone(namespaces),
+            repairs: Arc::clone(&parts.repairs),
+            namespaces: Arc::clone(&parts.namespaces),
             receivers: BTreeSet::new(),
             filled: None,
             is_refused: false,

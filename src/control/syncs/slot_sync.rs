@@ -12,7 +12,8 @@ use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::{InfoVersion, Members};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{
-    CheckState, Marks, Repairs, Router, SyncReason, SyncScope, TransferOutcome, encode_floors_since,
+    CheckState, Marks, Repairs, ReplicationParts, Router, SyncReason, SyncScope, TransferOutcome,
+    encode_floors_since,
 };
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
@@ -66,37 +67,21 @@ impl fmt::Debug for SlotSync {
 }
 
 impl SlotSync {
-    pub(crate) fn new(
-        router: &Rc<Router>,
-        store: &Arc<Store>,
-        peers: &Arc<Peers>,
-        repairs: &Arc<Repairs>,
-        overviews: &Arc<OverviewCell>,
-        clock: &Arc<Clock>,
-        now: Timestamp,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, router: &Rc<Router>, now: Timestamp) -> Self {
         let check = PeriodicCheck::DueAt(now + ANTI_ENTROPY_PERIOD);
         Self {
             router: Rc::clone(router),
-            store: Arc::clone(store),
-            peers: Arc::clone(peers),
-            repairs: Arc::clone(repairs),
-            overviews: Arc::clone(overviews),
-            clock: Arc::clone(clock),
+            store: Arc::clone(&parts.store),
+            peers: Arc::clone(&parts.peers),
+            repairs: Arc::clone(&parts.repairs),
+            overviews: Arc::clone(&parts.overviews),
+            clock: Arc::clone(&parts.clock),
             comparisons: BTreeMap::new(),
             to_notify: BTreeMap::new(),
             catching_up: BTreeSet::new(),
             check,
             is_check_wanted: false,
         }
-    }
-
-    /// Syncs a node that has joined or returned: it may lack anything that it owns by `ring`.
-    pub(crate) fn sync_node(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {
-        // Slots that the node is only about to own are transferred by the plan of the ring change,
-        // each from one owner.
-        self.catch_up(node, self.router.slots_of(node));
-        self.notify_when_synced(node, announced, ring);
     }
 
     pub(crate) fn notify_when_synced(&mut self, node: NodeId, announced: InfoVersion, ring: u64) {

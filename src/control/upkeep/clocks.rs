@@ -5,7 +5,7 @@ use crate::timing::CLOCK_PERIOD;
 use crate::transmit::ControlNotice;
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::ClusterClock;
+use ringcached_replication::{ClusterClock, ReplicationParts};
 use ringcached_report::CLOCK_OFF_MS;
 use ringcached_ring::NodeId;
 use std::collections::BTreeSet;
@@ -30,16 +30,11 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    pub(crate) fn new(
-        me: NodeId,
-        cluster_clock: &ClusterClock,
-        peers: &Arc<Peers>,
-        now: Timestamp,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, me: NodeId, now: Timestamp) -> Self {
         Self {
             me,
-            cluster_clock: cluster_clock.clone(),
-            peers: Arc::clone(peers),
+            cluster_clock: parts.cluster_clock.clone(),
+            peers: Arc::clone(&parts.peers),
             next_report_at: now,
             untold: BTreeSet::new(),
             wrong_checks: 0,

@@ -9,7 +9,7 @@ use crate::timing::REPEAT_PERIOD;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::encode_floors_since;
+use ringcached_replication::{ReplicationParts, encode_floors_since};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use ringcached_telemetry::Clock;
@@ -43,12 +43,12 @@ impl SpreadProgress {
 }
 
 impl FloorSpreader {
-    pub(crate) fn new(store: &Arc<Store>, peers: &Arc<Peers>, clock: &Arc<Clock>) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
         Self {
             progress: BTreeMap::new(),
-            store: Arc::clone(store),
-            peers: Arc::clone(peers),
-            clock: Arc::clone(clock),
+            store: Arc::clone(&parts.store),
+            peers: Arc::clone(&parts.peers),
+            clock: Arc::clone(&parts.clock),
         }
     }
 

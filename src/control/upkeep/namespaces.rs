@@ -10,7 +10,7 @@ use crate::transmit::ControlNotice;
 use ringcached_cluster::Primaries;
 use ringcached_namespace::NamespaceTable;
 use ringcached_protocol::item::Timestamp;
-use ringcached_replication::{Namespaces, SharedView};
+use ringcached_replication::{Namespaces, ReplicationParts, SharedView};
 use ringcached_ring::NodeId;
 use ringcached_store::Store;
 use std::sync::Arc;
@@ -29,20 +29,14 @@ pub(crate) struct NamespaceWatch {
 }
 
 impl NamespaceWatch {
-    pub(crate) fn new(
-        me: NodeId,
-        store: &Arc<Store>,
-        view: &SharedView,
-        namespaces: &Arc<Namespaces>,
-        now: Timestamp,
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts, now: Timestamp) -> Self {
         Self {
             next_request_at: now,
-            table: namespaces.table(),
-            me,
-            store: Arc::clone(store),
-            view: view.clone(),
-            namespaces: Arc::clone(namespaces),
+            table: parts.namespaces.table(),
+            me: parts.me,
+            store: Arc::clone(&parts.store),
+            view: parts.view.clone(),
+            namespaces: Arc::clone(&parts.namespaces),
             roles_from: None,
         }
     }

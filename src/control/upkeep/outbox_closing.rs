@@ -5,16 +5,17 @@ use crate::effects::EffectQueue;
 use crate::timing::PATIENCE;
 use crate::transmit::{Answers, ControlCall};
 use ringcached_calls::Peers;
+use ringcached_cluster::Membership;
 use ringcached_protocol::item::Timestamp;
 use ringcached_remotes::Remotes;
-use ringcached_replication::ClusterClock;
+use ringcached_replication::{ClusterClock, ReplicationParts};
 use ringcached_ring::NodeId;
 use ringcached_telemetry::Clock;
 use ringcached_wire::{OutboxReport, OutboxState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// An outbox that is being closed.
+/// Closes this node's outbox.
 pub(crate) struct OutboxClosing {
     remotes: Arc<Remotes>,
     peers: Arc<Peers>,
@@ -22,7 +23,8 @@ pub(crate) struct OutboxClosing {
     cluster_clock: ClusterClock,
     /// They take turns, so that no queue overflows. One that fails is not asked again.
     heirs: VecDeque<NodeId>,
-    until: Timestamp,
+    /// None until the first poll.
+    until: Option<Timestamp>,
     portion: Option<SentPortion>,
     has_handed_over: bool,
     last_report: Option<Answers>,
@@ -36,29 +38,30 @@ struct SentPortion {
 }
 
 impl OutboxClosing {
-    /// Call it once the node executes nothing any more.
-    pub(crate) fn begin(
-        remotes: &Arc<Remotes>,
-        peers: &Arc<Peers>,
-        clock: &Arc<Clock>,
-        cluster_clock: &ClusterClock,
-        live: &[NodeId],
-    ) -> Self {
+    pub(crate) fn new(parts: &ReplicationParts) -> Self {
         Self {
-            remotes: Arc::clone(remotes),
-            peers: Arc::clone(peers),
-            clock: Arc::clone(clock),
-            cluster_clock: cluster_clock.clone(),
-            heirs: remotes.close(live, cluster_clock.now()).into(),
-            until: clock.now() + PATIENCE,
+            remotes: Arc::clone(&parts.remotes),
+            peers: Arc::clone(&parts.peers),
+            clock: Arc::clone(&parts.clock),
+            cluster_clock: parts.cluster_clock.clone(),
+            heirs: VecDeque::new(),
+            until: None,
             portion: None,
             has_handed_over: false,
             last_report: None,
         }
     }
 
-    /// Continues, and returns whether the node may end.
-    pub(crate) fn poll(&mut self, out: &mut EffectQueue) -> bool {
+    /// Continues, and returns whether the node may end. Call it once the node executes nothing any more.
+    pub(crate) fn poll(&mut self, membership: &Membership, out: &mut EffectQueue) -> bool {
+        if !self.remotes.has_targets() {
+            return true;
+        }
+        if self.until.is_none() {
+            self.heirs =
+                self.remotes.close(&membership.live_others(), self.cluster_clock.now()).into();
+            self.until = Some(self.clock.now() + PATIENCE);
+        }
         if let Some(answers) = &self.last_report {
             return answers.is_complete();
         }
@@ -78,7 +81,7 @@ impl OutboxClosing {
     fn send_next(&mut self, out: &mut EffectQueue) {
         let now = self.clock.now();
         let state = match (self.remotes.next_portion(), self.heirs.pop_front()) {
-            (Some((entries, last_entry)), Some(heir)) if now < self.until => {
+            (Some((entries, last_entry)), Some(heir)) if Some(now) < self.until => {
                 let target = entries.target;
                 let answers = out.call(vec![heir], ControlCall::HandOverOutbox(entries), now);
                 self.portion = Some(SentPortion { heir, target, last_entry, answers });
