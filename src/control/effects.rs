@@ -1,7 +1,8 @@
 //! What the controller's decisions ask for: actions for its caller, and messages for other nodes.
 //! Both are plain values, and nothing in here carries them out.
 
-use crate::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Transmit};
+use crate::transmit::{Answers, ControlCall, ControlNotice, ControlReply, Outgoing, Transmit};
+use ringcached_calls::Completion;
 use ringcached_cluster::{
     ClusterSettings, Fitness, MemberChange, NodeInfo, PartitionClaim, PlanFlaw, RingPhase,
 };
@@ -80,7 +81,7 @@ pub struct PhaseWait {
 #[derive(Debug, Default)]
 pub(crate) struct EffectQueue {
     effects: VecDeque<ControlEffect>,
-    transmits: VecDeque<Transmit>,
+    transmits: VecDeque<Outgoing>,
 }
 
 impl EffectQueue {
@@ -90,22 +91,29 @@ impl EffectQueue {
 
     /// Queues a message for this very link, because call numbers mean nothing on any other.
     pub(crate) fn reply(&mut self, link: &Arc<Link>, reply: ControlReply) {
-        self.transmits.push_back(Transmit::reply(link, reply));
+        self.transmits.push_back(Outgoing::Reply(Arc::clone(link), reply));
     }
 
     /// Queues a call to each of these nodes. Its deadline counts from `now`.
     pub(crate) fn call(&mut self, to: Vec<NodeId>, call: ControlCall, now: Timestamp) -> Answers {
-        let (transmit, answers) = Transmit::call(to, call, now);
-        self.transmits.push_back(transmit);
+        let answers = Answers(Arc::new(Completion::for_all(to.len())));
+        self.call_for(to, call, now, answers.clone());
         answers
     }
 
-    pub(crate) fn send(&mut self, transmit: Transmit) {
-        self.transmits.push_back(transmit);
+    /// Like [`Self::call`], for a caller that has its `answers` already.
+    pub(crate) fn call_for(
+        &mut self,
+        to: Vec<NodeId>,
+        call: ControlCall,
+        at: Timestamp,
+        answers: Answers,
+    ) {
+        self.transmits.push_back(Outgoing::Call { to, call, at, answers });
     }
 
     pub(crate) fn tell(&mut self, to: Vec<NodeId>, notice: ControlNotice) {
-        self.transmits.push_back(Transmit::notice(to, notice));
+        self.transmits.push_back(Outgoing::Notice(to, notice));
     }
 
     pub(crate) fn pop_effect(&mut self) -> Option<ControlEffect> {
@@ -113,6 +121,6 @@ impl EffectQueue {
     }
 
     pub(crate) fn pop_transmit(&mut self) -> Option<Transmit> {
-        self.transmits.pop_front()
+        self.transmits.pop_front().map(Transmit)
     }
 }

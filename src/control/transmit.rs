@@ -18,10 +18,10 @@ use std::sync::Arc;
 /// A message that the controller has for other nodes. Its caller has to [send](Self::send) it.
 #[derive(Debug)]
 #[must_use]
-pub struct Transmit(Outgoing);
+pub struct Transmit(pub(crate) Outgoing);
 
 #[derive(Debug)]
-enum Outgoing {
+pub(crate) enum Outgoing {
     Reply(Arc<Link>, ControlReply),
     Call { to: Vec<NodeId>, call: ControlCall, at: Timestamp, answers: Answers },
     Notice(Vec<NodeId>, ControlNotice),
@@ -104,32 +104,9 @@ pub(crate) enum ControlNotice {
 
 /// The answers to a call. A call that has not been sent yet counts as unanswered.
 #[derive(Clone, Debug)]
-pub(crate) struct Answers(Arc<Completion>);
+pub(crate) struct Answers(pub(crate) Arc<Completion>);
 
 impl Transmit {
-    pub(crate) fn reply(link: &Arc<Link>, reply: ControlReply) -> Self {
-        Self(Outgoing::Reply(Arc::clone(link), reply))
-    }
-
-    pub(crate) fn call(to: Vec<NodeId>, call: ControlCall, at: Timestamp) -> (Self, Answers) {
-        let answers = Answers(Arc::new(Completion::for_all(to.len())));
-        (Self(Outgoing::Call { to, call, at, answers: answers.clone() }), answers)
-    }
-
-    /// A call to one node, whose outcome goes into `answer`.
-    pub(crate) fn call_for(
-        to: NodeId,
-        call: ControlCall,
-        at: Timestamp,
-        answer: Arc<Completion>,
-    ) -> Self {
-        Self(Outgoing::Call { to: vec![to], call, at, answers: Answers(answer) })
-    }
-
-    pub(crate) fn notice(to: Vec<NodeId>, notice: ControlNotice) -> Self {
-        Self(Outgoing::Notice(to, notice))
-    }
-
     /// Writes the message to the links of the node whose controller it comes from.
     pub fn send(self, peers: &Peers) {
         match self.0 {

@@ -2,7 +2,7 @@
 
 use super::Reconciler;
 use crate::effects::{ControlEffect, EffectQueue};
-use crate::transmit::{ControlCall, ControlNotice, Transmit};
+use crate::transmit::{Answers, ControlCall, ControlNotice};
 use ringcached_protocol::item::Version;
 use ringcached_recovery::epochs::encode_epochs;
 use ringcached_recovery::{Recovery, RecoveryCommand, Situation};
@@ -67,7 +67,7 @@ impl Reconciler {
             RecoveryCommand::Witness { epoch, witness, keys, answer } => {
                 let hashes = keys.iter().flat_map(|key| key.0.to_le_bytes()).collect();
                 let call = ControlCall::WitnessJournal { epoch, witness, hashes };
-                out.send(Transmit::call_for(witness.node, call, now, answer));
+                out.call_for(vec![witness.node], call, now, Answers(answer));
             }
             RecoveryCommand::Acknowledge(writes) => {
                 writes.into_iter().for_each(JournalWait::finish);
