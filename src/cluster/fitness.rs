@@ -5,26 +5,27 @@
 //! alike hear of each other in between, and all of them stay. Under the same CPU limit, the node with
 //! the hottest keys starves first, so the others say that they are strained long before they starve.
 
+use bincode::{Decode, Encode};
 use ringcached_protocol::item::Timestamp;
 use std::fmt;
 use std::time::Duration;
 
 /// What a node announces about its ability to work.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Fitness {
     /// The node knows of no trouble.
     #[default]
     Fit,
-    /// The node does its work, but is so short of CPU time that it could take on no more.
-    Strained,
     /// The node works badly, so no other node may count on it to take over.
     Impaired(Impairment),
     /// The node counts as down for the rest of its generation, although it still gossips.
     Withdrawn(Impairment),
+    /// The node does its work, but is so short of CPU time that it could take on no more.
+    Strained,
 }
 
 /// Why a node cannot do its work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Impairment {
     /// The process hardly runs.
     Starved,

@@ -3,8 +3,10 @@
 //! A node speaks with one secret, and accepts up to two. Nodes that are one step apart can talk to each
 //! other, so each step has to be finished on all nodes before the next one begins.
 
+use bincode::{Decode, Encode};
+
 /// One secret, or two while it is being replaced. `S` is the secret itself, or stands for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum HeldSecrets<S> {
     /// No rotation is under way.
     One(S),
@@ -26,7 +28,7 @@ pub enum HeldSecrets<S> {
 
 /// Tells secrets apart. It must not be shown outside the cluster, where it would let anyone check
 /// guesses of a weak secret.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SecretId(pub u32);
 
 impl<S> HeldSecrets<S> {

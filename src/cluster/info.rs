@@ -1,6 +1,7 @@
 //! Node info: what one node announces about itself.
 
 use super::{ClusterSettings, Fitness, HeldSecrets, SecretId};
+use bincode::{Decode, Encode};
 use ringcached_protocol::item::Version;
 use ringcached_ring::{Node, NodeId, WEIGHT_MAX, ZoneId};
 use std::fmt;
@@ -71,7 +72,7 @@ pub struct NodeInfo {
 }
 
 /// The state of a node between its start and its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NodeState {
     /// The node accepts writes and catches up.
     Joining,

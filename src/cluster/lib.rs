@@ -1,6 +1,9 @@
 //! Cluster state: node infos, members, ring changes, and the decisions that follow from them.
 //!
 //! All code here is pure: it never waits, reads a clock or sends anything.
+//!
+//! The types that derive `Encode` travel between nodes, so their fields and variants must keep their
+//! order. The tests of `ringcached-wire` pin it.
 
 mod allocation;
 mod applied_rings;

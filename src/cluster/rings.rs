@@ -19,6 +19,7 @@
 
 use super::members::Members;
 use super::{Allocation, ClusterSettings, NodeState, Quorum};
+use bincode::{Decode, Encode};
 use ringcached_ring::{Node, NodeId, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -90,7 +91,7 @@ impl ClusterId {
 }
 
 /// How far a ring change has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum RingPhase {
     /// No change is under way.
     Settled,

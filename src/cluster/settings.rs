@@ -1,8 +1,11 @@
 //! The settings that belong to a cluster rather than to its nodes.
 
+use bincode::{Decode, Encode};
+use ringcached_ring::COPIES_MAX;
+
 /// What all nodes of a cluster have to agree on. Each node announces those in its configuration. The ones in
 /// force travel with the ring, and change by a ring change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterSettings {
     /// The fingerprint of the namespaces, or zero without any. Their definitions are too long for gossip.
     pub namespaces: u64,
@@ -17,6 +20,12 @@ impl ClusterSettings {
     #[must_use]
     pub const fn with_copies(copies: u8) -> Self {
         Self { namespaces: 0, copies, strict_quorum: false }
+    }
+
+    /// Whether a ring can be built with these settings.
+    #[must_use]
+    pub fn is_in_bounds(self) -> bool {
+        (1..=COPIES_MAX).contains(&self.copies)
     }
 
     /// These settings, with each value replaced that all members have in their configuration.

@@ -1,11 +1,10 @@
 //! The encoding of a node info: one format byte, then the fields. Newer versions add fields to the
 //! end.
 
-use crate::settings::{EncodedSettings, are_in_bounds};
-use bincode::{BorrowDecode, Decode, Encode, config};
+use bincode::{BorrowDecode, Encode, config};
 use ringcached_cluster::{
-    ADDRESS_BYTES_MAX, Fitness, HeldSecrets, Impairment, NODE_NAME_BYTES_MAX, NodeInfo, NodeState,
-    SecretId, ZONE_NAME_BYTES_MAX,
+    ADDRESS_BYTES_MAX, ClusterSettings, Fitness, HeldSecrets, NODE_NAME_BYTES_MAX, NodeInfo,
+    NodeState, SecretId, ZONE_NAME_BYTES_MAX,
 };
 use ringcached_protocol::item::Version;
 use ringcached_ring::{NodeId, WEIGHT_MAX};
@@ -46,7 +45,7 @@ struct EncodedNodeInfo<'a> {
     admin: Option<SocketAddr>,
     zone: &'a str,
     weight: u32,
-    state: EncodedState,
+    state: NodeState,
     serves_since: u64,
     is_warm: bool,
     saved_ring: u64,
@@ -55,41 +54,9 @@ struct EncodedNodeInfo<'a> {
     has_leftovers: bool,
     flush_floor: u64,
     build: &'a str,
-    fitness: EncodedFitness,
-    secrets: EncodedSecrets,
-    configured: EncodedSettings,
-}
-
-/// Where there are two secrets, the old one comes first.
-#[derive(Encode, Decode)]
-enum EncodedSecrets {
-    One(u32),
-    AcceptsNew(u32, u32),
-    AcceptsOld(u32, u32),
-}
-
-#[derive(Encode, Decode)]
-enum EncodedFitness {
-    Fit,
-    Impaired(EncodedImpairment),
-    Withdrawn(EncodedImpairment),
-    Strained,
-}
-
-#[derive(Encode, Decode)]
-enum EncodedImpairment {
-    Starved,
-    HungThread,
-    BlockedLinks,
-}
-
-#[derive(Encode, Decode)]
-enum EncodedState {
-    Joining,
-    Synced,
-    Serving,
-    Leaving,
-    Stopping,
+    fitness: Fitness,
+    secrets: HeldSecrets<SecretId>,
+    configured: ClusterSettings,
 }
 
 /// Encodes a node info.
@@ -129,7 +96,7 @@ pub fn decode_info(bytes: &[u8]) -> Result<NodeInfo, NodeInfoError> {
 
 fn is_in_bounds(info: &NodeInfo) -> bool {
     info.is_short()
-        && are_in_bounds(info.configured)
+        && info.configured.is_in_bounds()
         && info.weight <= WEIGHT_MAX
         && info.newer_fields.len() <= NEWER_BYTES_MAX
 }
@@ -147,13 +114,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             admin: info.admin,
             zone: &info.zone,
             weight: info.weight,
-            state: match info.state {
-                NodeState::Joining => EncodedState::Joining,
-                NodeState::Synced => EncodedState::Synced,
-                NodeState::Serving => EncodedState::Serving,
-                NodeState::Leaving => EncodedState::Leaving,
-                NodeState::Stopping => EncodedState::Stopping,
-            },
+            state: info.state,
             serves_since: info.serves_since,
             is_warm: info.is_warm,
             saved_ring: info.saved_ring,
@@ -162,18 +123,9 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             has_leftovers: info.has_leftovers,
             flush_floor: info.flush_floor.0,
             build: &info.build,
-            fitness: match info.fitness {
-                Fitness::Fit => EncodedFitness::Fit,
-                Fitness::Strained => EncodedFitness::Strained,
-                Fitness::Impaired(why) => EncodedFitness::Impaired(why.into()),
-                Fitness::Withdrawn(why) => EncodedFitness::Withdrawn(why.into()),
-            },
-            secrets: match info.secrets {
-                HeldSecrets::One(secret) => EncodedSecrets::One(secret.0),
-                HeldSecrets::AcceptsNew { old, new } => EncodedSecrets::AcceptsNew(old.0, new.0),
-                HeldSecrets::AcceptsOld { old, new } => EncodedSecrets::AcceptsOld(old.0, new.0),
-            },
-            configured: info.configured.into(),
+            fitness: info.fitness,
+            secrets: info.secrets,
+            configured: info.configured,
         }
     }
 }
@@ -191,13 +143,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             admin: encoded.admin,
             zone: encoded.zone.into(),
             weight: encoded.weight,
-            state: match encoded.state {
-                EncodedState::Joining => NodeState::Joining,
-                EncodedState::Synced => NodeState::Synced,
-                EncodedState::Serving => NodeState::Serving,
-                EncodedState::Leaving => NodeState::Leaving,
-                EncodedState::Stopping => NodeState::Stopping,
-            },
+            state: encoded.state,
             serves_since: encoded.serves_since,
             is_warm: encoded.is_warm,
             saved_ring: encoded.saved_ring,
@@ -206,40 +152,10 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             has_leftovers: encoded.has_leftovers,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
-            fitness: match encoded.fitness {
-                EncodedFitness::Fit => Fitness::Fit,
-                EncodedFitness::Strained => Fitness::Strained,
-                EncodedFitness::Impaired(why) => Fitness::Impaired(why.into()),
-                EncodedFitness::Withdrawn(why) => Fitness::Withdrawn(why.into()),
-            },
-            secrets: match encoded.secrets {
-                EncodedSecrets::One(secret) => HeldSecrets::One(secret),
-                EncodedSecrets::AcceptsNew(old, new) => HeldSecrets::AcceptsNew { old, new },
-                EncodedSecrets::AcceptsOld(old, new) => HeldSecrets::AcceptsOld { old, new },
-            }
-            .map(|&id| SecretId(id)),
-            configured: encoded.configured.into(),
+            fitness: encoded.fitness,
+            secrets: encoded.secrets,
+            configured: encoded.configured,
             newer_fields: Box::default(),
-        }
-    }
-}
-
-impl From<Impairment> for EncodedImpairment {
-    fn from(why: Impairment) -> Self {
-        match why {
-            Impairment::Starved => Self::Starved,
-            Impairment::HungThread => Self::HungThread,
-            Impairment::BlockedLinks => Self::BlockedLinks,
-        }
-    }
-}
-
-impl From<EncodedImpairment> for Impairment {
-    fn from(why: EncodedImpairment) -> Self {
-        match why {
-            EncodedImpairment::Starved => Self::Starved,
-            EncodedImpairment::HungThread => Self::HungThread,
-            EncodedImpairment::BlockedLinks => Self::BlockedLinks,
         }
     }
 }
@@ -247,7 +163,7 @@ impl From<EncodedImpairment> for Impairment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringcached_cluster::ClusterSettings;
+    use ringcached_cluster::Impairment;
 
     fn sample() -> NodeInfo {
         NodeInfo {

@@ -17,7 +17,6 @@ mod receipt;
 mod removal;
 mod request;
 mod rings;
-mod settings;
 mod sync;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,6 @@
 //!
 //! A ring that the receiver has already is only named by its fingerprint.
 
-use crate::settings::{EncodedSettings, are_in_bounds};
 use bincode::config::{Configuration, Fixint, Limit, LittleEndian};
 use bincode::{BorrowDecode, Decode, Encode};
 use ringcached_cluster::{ClusterId, ClusterSettings, Participant, RingPhase, RingState};
@@ -33,20 +32,11 @@ struct RingsHead {
     revision: u64,
     ballot: u64,
     coordinator: u64,
-    phase: PhaseCode,
+    phase: RingPhase,
     participants: u32,
     stragglers: u32,
     former_owners: u32,
-    settings: [EncodedSettings; 2],
-}
-
-#[derive(Encode, Decode)]
-enum PhaseCode {
-    Settled,
-    Write,
-    Fill,
-    HandOver,
-    Commit,
+    settings: [ClusterSettings; 2],
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -71,17 +61,11 @@ pub fn encode_rings(rings: &RingState, known: &[u64]) -> Vec<u8> {
         revision: rings.revision,
         ballot: rings.ballot,
         coordinator: rings.coordinator.0,
-        phase: match rings.phase {
-            RingPhase::Settled => PhaseCode::Settled,
-            RingPhase::Write => PhaseCode::Write,
-            RingPhase::Fill => PhaseCode::Fill,
-            RingPhase::HandOver => PhaseCode::HandOver,
-            RingPhase::Commit => PhaseCode::Commit,
-        },
+        phase: rings.phase,
         participants: rings.participants.len() as u32,
         stragglers: rings.stragglers.len() as u32,
         former_owners: rings.former_owners.len() as u32,
-        settings: [rings.old_settings, rings.new_settings].map(Into::into),
+        settings: [rings.old_settings, rings.new_settings],
     };
     let mut bytes = vec![FORMAT];
     append(&mut bytes, &head);
@@ -123,9 +107,9 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
     };
     let stragglers = take_nodes(head.stragglers)?;
     let former_owners = take_nodes(head.former_owners)?;
-    let [old_settings, new_settings] = head.settings.map(Into::into);
+    let [old_settings, new_settings] = head.settings;
     let suit = |ring: &Ring, settings: ClusterSettings| {
-        are_in_bounds(settings) && ring.layout().copies == settings.copies
+        settings.is_in_bounds() && ring.layout().copies == settings.copies
     };
     let is_valid = rest.is_empty()
         && participants.len().max(stragglers.len()).max(former_owners.len()) <= NODES_MAX
@@ -135,19 +119,12 @@ pub fn decode_rings(bytes: &[u8], known: &[&Ring]) -> Result<RingState, RingDeco
     if !is_valid {
         return Err(RingDecodeError::Malformed);
     }
-    let phase = match head.phase {
-        PhaseCode::Settled => RingPhase::Settled,
-        PhaseCode::Write => RingPhase::Write,
-        PhaseCode::Fill => RingPhase::Fill,
-        PhaseCode::HandOver => RingPhase::HandOver,
-        PhaseCode::Commit => RingPhase::Commit,
-    };
     Ok(RingState {
         cluster: ClusterId { generation: head.founded, founder: NodeId(head.founder) },
         revision: head.revision,
         ballot: head.ballot,
         coordinator: NodeId(head.coordinator),
-        phase,
+        phase: head.phase,
         old,
         new,
         old_settings,

@@ -10,7 +10,7 @@ const PURE_CRATES: [(&str, &[&str]); 8] = [
     ("ring", &["xxhash-rust"]),
     ("protocol", &["base64", "bincode", "itoa", "memchr", "xxhash-rust"]),
     ("namespace", &["thiserror"]),
-    ("cluster", &["thiserror"]),
+    ("cluster", &["bincode", "thiserror"]),
     ("wire", &["bincode", "bytes", "foca", "thiserror", "xxhash-rust"]),
     ("report", &["serde", "utoipa"]),
     ("forecast", &[]),
