@@ -6,7 +6,8 @@ use super::{
     WRITERS_MAX, WriterProgress,
 };
 use bincode::de::BorrowDecoder;
-use bincode::error::DecodeError as BincodeError;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError as BincodeError, EncodeError};
 use bincode::{BorrowDecode, Encode};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::{NODES_MAX, NodeId};
@@ -19,35 +20,28 @@ const EPOCHS_MAX: usize = 1 << 20;
 /// A log may also have any number of processes whose records are still needed.
 const LISTED_WRITERS_MAX: usize = 16 * WRITERS_MAX;
 
-/// A node and the generation with which its process started.
-type EncodedProcess = (u64, u64);
-
-/// A process with its timeline and its quarantine.
-type EncodedPeer = (EncodedProcess, Option<u64>, Option<u64>);
-
 #[derive(Encode, BorrowDecode)]
 struct EncodedReport<'a> {
-    processes: Bounded<EncodedProcess, OWN_PROCESSES_MAX>,
+    processes: Bounded<ProcessId, OWN_PROCESSES_MAX>,
     sequence: u64,
-    echo: Option<(EncodedProcess, u64)>,
-    timeline: Option<u64>,
-    awaited_peers: Option<Bounded<EncodedPeer, LISTED_WRITERS_MAX>>,
+    echo: Option<(ProcessId, u64)>,
+    timeline: Option<Timeline>,
+    awaited_peers: Option<Bounded<(ProcessId, PeerHistory), LISTED_WRITERS_MAX>>,
     quarantined_at: Option<u64>,
     resyncs: u64,
     ring: Option<u64>,
     flags: [bool; 4],
-    progress: Bounded<(EncodedProcess, u64, u32), LISTED_WRITERS_MAX>,
+    progress: Bounded<(ProcessId, WriterProgress), LISTED_WRITERS_MAX>,
     horizon: u64,
     epochs: Bounded<EncodedEpoch<'a>, EPOCHS_MAX>,
 }
 
 #[derive(Encode, BorrowDecode)]
 struct EncodedEpoch<'a> {
-    writer: EncodedProcess,
-    number: u32,
+    id: EpochId,
     opened_ms: u64,
-    present: Bounded<EncodedProcess, NODES_MAX>,
-    witness: Option<EncodedProcess>,
+    present: Bounded<ProcessId, NODES_MAX>,
+    witness: Option<ProcessId>,
     journaled: &'a [u8],
     unjournaled: &'a [u8],
     is_open: bool,
@@ -73,33 +67,18 @@ impl<'de, C, T: BorrowDecode<'de, C>, const MAX: usize> BorrowDecode<'de, C> for
 #[must_use]
 pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
     let PeerTerms { resyncs, ring, is_present, takes_values, wants_all } = report.terms;
-    let time = |timeline: Option<Timeline>| timeline.map(|timeline| timeline.0);
+    let NodeHistory { timeline, ref awaited_peers, quarantined_at } = report.history;
     let encoded = EncodedReport {
-        processes: Bounded(report.processes.iter().copied().map(from_process).collect()),
+        processes: Bounded(report.processes.clone()),
         sequence: report.sequence,
-        echo: report.echo.map(|(process, sequence)| (from_process(process), sequence)),
-        timeline: time(report.history.timeline),
-        awaited_peers: report.history.awaited_peers.as_ref().map(|peers| {
-            Bounded(
-                peers
-                    .iter()
-                    .map(|(&process, peer)| {
-                        (from_process(process), time(peer.timeline), peer.quarantined_at)
-                    })
-                    .collect(),
-            )
-        }),
-        quarantined_at: report.history.quarantined_at,
+        echo: report.echo,
+        timeline,
+        awaited_peers: awaited_peers.clone().map(|peers| Bounded(peers.into_iter().collect())),
+        quarantined_at,
         resyncs,
         ring,
         flags: [report.wants_reply, is_present, takes_values, wants_all],
-        progress: Bounded(
-            report
-                .progress
-                .iter()
-                .map(|(&process, known)| (from_process(process), known.position, known.trimmed))
-                .collect(),
-        ),
+        progress: Bounded(report.progress.clone().into_iter().collect()),
         horizon: report.horizon,
         epochs: Bounded(report.epochs.iter().map(from_epoch).collect()),
     };
@@ -114,28 +93,19 @@ pub fn encode_epochs(report: &EpochReport) -> Vec<u8> {
 /// Refuses bytes that [`encode_epochs`] doesn't write.
 pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
     let encoded: EncodedReport<'_> = decode(bytes)?;
-    let EncodedReport { sequence, resyncs, ring, horizon, .. } = encoded;
+    let EncodedReport { sequence, echo, timeline, quarantined_at, resyncs, ring, horizon, .. } =
+        encoded;
     let [wants_reply, is_present, takes_values, wants_all] = encoded.flags;
-    let peer = |(process, timeline, quarantined_at): EncodedPeer| {
-        (to_process(process), PeerHistory { timeline: timeline.map(Timeline), quarantined_at })
-    };
-    let progress =
-        |(process, position, trimmed)| (to_process(process), WriterProgress { position, trimmed });
+    let awaited_peers = encoded.awaited_peers.map(|peers| peers.0.into_iter().collect());
     let epochs: Option<Vec<Epoch>> = encoded.epochs.0.into_iter().map(to_epoch).collect();
     Ok(EpochReport {
-        processes: encoded.processes.0.into_iter().map(to_process).collect(),
+        processes: encoded.processes.0,
         sequence,
-        echo: encoded.echo.map(|(process, sequence)| (to_process(process), sequence)),
+        echo,
         wants_reply,
-        history: NodeHistory {
-            timeline: encoded.timeline.map(Timeline),
-            quarantined_at: encoded.quarantined_at,
-            awaited_peers: encoded
-                .awaited_peers
-                .map(|peers| peers.0.into_iter().map(peer).collect()),
-        },
+        history: NodeHistory { timeline, awaited_peers, quarantined_at },
         terms: PeerTerms { resyncs, ring, is_present, takes_values, wants_all },
-        progress: encoded.progress.0.into_iter().map(progress).collect(),
+        progress: encoded.progress.0.into_iter().collect(),
         horizon,
         epochs: epochs.ok_or(DecodeError::LimitExceeded)?,
     })
@@ -143,11 +113,10 @@ pub fn decode_epochs(bytes: &[u8]) -> Result<EpochReport, DecodeError> {
 
 fn from_epoch(epoch: &Epoch) -> EncodedEpoch<'_> {
     EncodedEpoch {
-        writer: from_process(epoch.id.writer),
-        number: epoch.id.number,
+        id: epoch.id,
         opened_ms: epoch.opened_at.unix_ms(),
-        present: Bounded(epoch.terms.present.iter().copied().map(from_process).collect()),
-        witness: epoch.terms.witness.map(from_process),
+        present: Bounded(epoch.terms.present.clone()),
+        witness: epoch.terms.witness,
         journaled: epoch.terms.journaled.bytes(),
         unjournaled: epoch.terms.unjournaled.bytes(),
         is_open: epoch.state == EpochState::Open,
@@ -163,11 +132,11 @@ fn from_epoch(epoch: &Epoch) -> EncodedEpoch<'_> {
 
 fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
     Some(Epoch {
-        id: EpochId { writer: to_process(encoded.writer), number: encoded.number },
+        id: encoded.id,
         opened_at: Timestamp::from_unix_ms(encoded.opened_ms),
         terms: EpochTerms {
-            present: encoded.present.0.into_iter().map(to_process).collect(),
-            witness: encoded.witness.map(to_process),
+            present: encoded.present.0,
+            witness: encoded.witness,
             journaled: SlotList::from_bytes(encoded.journaled)?,
             unjournaled: SlotList::from_bytes(encoded.unjournaled)?,
         },
@@ -182,12 +151,16 @@ fn to_epoch(encoded: EncodedEpoch<'_>) -> Option<Epoch> {
     })
 }
 
-fn from_process(process: ProcessId) -> EncodedProcess {
-    (process.node.0, process.started)
+impl Encode for ProcessId {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (self.node.0, self.started).encode(encoder)
+    }
 }
 
-fn to_process((node, started): EncodedProcess) -> ProcessId {
-    ProcessId { node: NodeId(node), started }
+impl<'de, C> BorrowDecode<'de, C> for ProcessId {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(d: &mut D) -> Result<Self, BincodeError> {
+        Ok(Self { node: NodeId(u64::borrow_decode(d)?), started: u64::borrow_decode(d)? })
+    }
 }
 
 #[cfg(test)]
@@ -195,14 +168,15 @@ mod tests {
     use super::*;
 
     fn report(slot: u32) -> EpochReport {
-        let process = to_process((1, 2));
+        let process_of = |node, started| ProcessId { node: NodeId(node), started };
+        let process = process_of(1, 2);
         let journal = Journal { keys: vec![18], prefixes: vec![[19].into()] };
         let epoch = |state| Epoch {
             id: EpochId { writer: process, number: 3 },
             opened_at: Timestamp::from_unix_ms(4),
             terms: EpochTerms {
-                present: vec![to_process((5, 6))],
-                witness: Some(to_process((7, 8))),
+                present: vec![process_of(5, 6)],
+                witness: Some(process_of(7, 8)),
                 journaled: SlotList::of_ascending([slot]),
                 unjournaled: SlotList::of_ascending(0..300),
             },

@@ -1,6 +1,7 @@
 //! The record of one epoch.
 
 use super::journal::Journal;
+use bincode::{BorrowDecode, Encode};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ pub struct ProcessId {
 }
 
 /// Names an epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
 pub struct EpochId {
     /// The process that writes in it.
     pub writer: ProcessId,

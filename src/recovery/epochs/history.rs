@@ -2,6 +2,7 @@
 
 use super::epoch::ProcessId;
 use super::report::EpochReport;
+use bincode::{BorrowDecode, Encode};
 use ringcached_ring::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ pub struct NodeHistory {
 }
 
 /// What a node remembers of the history of a peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
 pub struct PeerHistory {
     /// The peer's timeline.
     pub timeline: Option<Timeline>,
@@ -27,7 +28,7 @@ pub struct PeerHistory {
 
 /// An unbroken line of nodes that have passed on all that they know, named by its start in Unix milliseconds.
 /// As in Postgres, a node that gives up part of its past begins a new one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, BorrowDecode)]
 pub struct Timeline(pub u64);
 
 pub(super) type PeerHistories = BTreeMap<ProcessId, PeerHistory>;

@@ -2,6 +2,7 @@
 //! which ones another node lacks.
 
 use super::epoch::{Epoch, ProcessId, end_of};
+use bincode::{BorrowDecode, Encode};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The records of all writers.
@@ -22,7 +23,7 @@ struct WriterRecords {
 }
 
 /// How much a node knows of one writer's epochs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, BorrowDecode)]
 pub struct WriterProgress {
     /// The last stage of the last epoch that the node has accounted for.
     pub position: u64,
