@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The members of the cluster, and which of them have announced their shutdown.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Membership {
     me: NodeId,
     started: Timestamp,
@@ -37,18 +37,7 @@ impl Membership {
     /// No other node is known to one that has just started.
     #[must_use]
     pub fn new(me: NodeId, started: Timestamp, grace: Duration) -> Self {
-        let members = Members::new();
-        Self {
-            me,
-            started,
-            grace,
-            members,
-            shut_down: BTreeMap::new(),
-            exited: BTreeSet::new(),
-            fenced: BTreeMap::new(),
-            dismissed: BTreeSet::new(),
-            has_forgotten_any: false,
-        }
+        Self { me, started, grace, ..Self::default() }
     }
 
     /// Applies an event, and returns what has changed.

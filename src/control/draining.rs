@@ -51,21 +51,11 @@ pub enum DrainOutcome {
 }
 
 /// Requests a handover from any thread, and waits for its result.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct DrainHandle {
     state: watch::Sender<DrainState>,
     keeps_memory: Arc<AtomicBool>,
     is_for_good: Arc<AtomicBool>,
-}
-
-impl Default for DrainHandle {
-    fn default() -> Self {
-        Self {
-            state: watch::Sender::new(DrainState::NotRequested),
-            keeps_memory: Arc::default(),
-            is_for_good: Arc::default(),
-        }
-    }
 }
 
 impl DrainHandle {
@@ -122,10 +112,8 @@ impl DrainHandle {
     pub async fn wait_for_outcome(&self, limit: Duration) -> Option<DrainOutcome> {
         let mut state = self.state.subscribe();
         let done = state.wait_for(|state| matches!(state, DrainState::Done(_)));
-        match *timeout(limit, done).await.ok()?.ok()? {
-            DrainState::Done(outcome) => Some(outcome),
-            DrainState::NotRequested | DrainState::Alone | DrainState::Requested(_) => None,
-        }
+        timeout(limit, done).await.ok()?.ok()?;
+        self.outcome()
     }
 
     /// Waits until a handover is requested.

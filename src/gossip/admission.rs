@@ -14,7 +14,7 @@ use ringcached_wire::gossip::Recipient;
 use std::time::Duration;
 
 /// What a process knows of itself to tell its own messages from those for others at its address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Admission {
     node: NodeId,
     first_generation: u64,
@@ -25,12 +25,7 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub(crate) fn new(node: NodeId, first_generation: u64) -> Self {
-        Self {
-            node,
-            first_generation,
-            has_met_member: false,
-            waits_for_seeds_until: Duration::ZERO,
-        }
+        Self { node, first_generation, ..Self::default() }
     }
 
     pub(crate) fn wait_for_seeds(&mut self, until: Duration) {

@@ -25,7 +25,7 @@ const VERSIONS_MAX: usize = (GOSSIP_BYTES_MAX - OVERHEAD_BYTES) / 27;
 const REQUESTED_MAX: usize = (GOSSIP_BYTES_MAX - OVERHEAD_BYTES) / 9;
 
 /// All node infos that a node knows, including its own.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct NodeInfos {
     me: NodeId,
     all: BTreeMap<NodeId, NodeInfo>,
@@ -50,13 +50,7 @@ pub(crate) struct Range {
 
 impl NodeInfos {
     pub(crate) fn new(me: NodeId) -> Self {
-        Self {
-            me,
-            all: BTreeMap::new(),
-            retired: BTreeMap::new(),
-            summary: None,
-            other_generation_with_my_id: 0,
-        }
+        Self { me, ..Self::default() }
     }
 
     /// The node to which this collection belongs.

@@ -14,6 +14,7 @@ use ringcached_sync::SlotSet;
 use std::collections::BTreeMap;
 
 /// The present and the absent nodes.
+#[derive(Default)]
 pub(crate) struct Presence {
     present: BTreeMap<NodeId, ProcessId>,
     /// Nodes that get all new writes, and are present once the earlier ones have ended.
@@ -35,14 +36,7 @@ enum Absence {
 
 impl Presence {
     pub(crate) fn new(now: Timestamp) -> Self {
-        Self {
-            present: BTreeMap::new(),
-            arriving: BTreeMap::new(),
-            absent: BTreeMap::new(),
-            unmet_until: Some(now + RETENTION),
-            last_absence_at: now,
-            owned_by_absent: OwnedSlots::default(),
-        }
+        Self { unmet_until: Some(now + RETENTION), last_absence_at: now, ..Self::default() }
     }
 
     pub(crate) fn present(&self) -> Vec<ProcessId> {

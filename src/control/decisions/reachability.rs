@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Live nodes without a link, and since when.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct UnlinkedPeers {
     grace: Duration,
     next_check_at: Timestamp,
@@ -36,10 +36,7 @@ impl UnlinkedPeers {
     /// Creates the state for a failure detector that reports dead nodes within `detection_time`. A
     /// missing link counts only after twice that time, because by then a dead node is down.
     pub(crate) fn new(detection_time: Duration) -> Self {
-        let grace = (2 * detection_time).max(SETTLING_TIME);
-        let since = BTreeMap::new();
-        let quiet_until = BTreeMap::new();
-        Self { grace, next_check_at: Timestamp::default(), since, quiet_until }
+        Self { grace: (2 * detection_time).max(SETTLING_TIME), ..Self::default() }
     }
 
     /// Makes the next check due at once.
