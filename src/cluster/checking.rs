@@ -105,17 +105,17 @@ pub enum PlanFlaw {
     },
 }
 
-impl CheckedPlan {
-    /// Checks a plan against the two rings.
+impl TransferPlan {
+    /// Checks the plan against the two rings.
     ///
     /// # Errors
     /// Returns the first flaw.
-    pub(super) fn new(
-        plan: TransferPlan,
+    pub fn check(
+        self,
         before: &Ring,
         after: &Ring,
         slot_source: impl Fn(NodeId) -> SlotSource,
-    ) -> Result<Self, PlanFlaw> {
+    ) -> Result<CheckedPlan, PlanFlaw> {
         if !before.layout().has_slots_of(after.layout()) {
             return Err(PlanFlaw::IncompatibleRings);
         }
@@ -123,15 +123,17 @@ impl CheckedPlan {
             before: PlanSide::new(before, &slot_source),
             after: PlanSide::new(after, &slot_source),
         };
-        let senders = change.check_moves(&plan.moves)?;
-        let is_lost = lost(&plan, before)?;
+        let senders = change.check_moves(&self.moves)?;
+        let is_lost = lost(&self, before)?;
         for slot in 0..before.layout().slots() {
             change.check_slot(slot, &senders, is_lost[slot as usize])?;
             change.check_copies(slot, &senders)?;
         }
-        Ok(Self(plan))
+        Ok(CheckedPlan(self))
     }
+}
 
+impl CheckedPlan {
     /// The plan.
     #[must_use]
     pub fn plan(&self) -> &TransferPlan {

@@ -247,17 +247,14 @@ impl Members {
             Liveness::Down { since } => now.saturating_sub(since) > grace(node, member),
             Liveness::Alive | Liveness::Suspect => false,
         };
-        let forgotten = self.all.iter().filter(|&(&node, member)| long_down(node, member));
-        let changes: Vec<MemberChange> = forgotten
-            .map(|(&node, member)| MemberChange {
-                node,
-                generation: member.generation,
-                what: MemberChangeKind::Forgotten,
-                cause: Cause::NoAnswer,
-            })
-            .collect();
-        self.all.retain(|&node, member| !long_down(node, member));
-        changes
+        let forgotten = self.all.extract_if(.., |&node, member| long_down(node, member));
+        let change = |(node, Member { generation, .. })| MemberChange {
+            node,
+            generation,
+            what: MemberChangeKind::Forgotten,
+            cause: Cause::NoAnswer,
+        };
+        forgotten.map(change).collect()
     }
 
     /// Records why a node cannot be in one cluster with this one, up to this generation. Returns

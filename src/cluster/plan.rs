@@ -1,7 +1,7 @@
 //! Plans a change of owners: which nodes transfer which slots. The module `checking` verifies a
 //! plan without any knowledge of how it was computed.
 
-use super::checking::{CheckedPlan, PlanFlaw};
+use super::checking::PlanFlaw;
 use ringcached_ring::{Move, Node, NodeId, Ring};
 use std::ops::Range;
 
@@ -99,19 +99,6 @@ impl TransferPlan {
             }
         }
         Ok(Self { moves: moves(before, after, transfers), lost: runs(lost) })
-    }
-
-    /// Checks the plan.
-    ///
-    /// # Errors
-    /// Returns the first flaw.
-    pub fn check(
-        self,
-        before: &Ring,
-        after: &Ring,
-        slot_source: impl Fn(NodeId) -> SlotSource,
-    ) -> Result<CheckedPlan, PlanFlaw> {
-        CheckedPlan::new(self, before, after, slot_source)
     }
 
     /// The number of copies to transfer, counted in slots.

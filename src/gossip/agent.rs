@@ -637,16 +637,6 @@ impl Agent {
     }
 }
 
-impl std::fmt::Debug for Agent {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Agent")
-            .field("identity", &self.detector.me())
-            .field("participation", &self.participation)
-            .field("live", &self.live())
-            .finish_non_exhaustive()
-    }
-}
-
 /// The sender of a message. None if the message is itself part of a dispute, or names no sender.
 fn sender(message: &GossipMessage<'_>) -> Option<Identity> {
     match message {

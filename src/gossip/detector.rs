@@ -6,12 +6,13 @@
 
 use crate::config::GossipConfig;
 use crate::effects::{Effects, Task};
-use crate::ledger::{Codec, GossipLedger, NodeInfoHandler, bytes_of, header_out};
+use crate::ledger::{Codec, GossipLedger, NodeInfoHandler, header_out, member_out};
 use crate::reported::ReportedMembers;
 use foca::{Foca, Header, Member, Message, State, Timer};
 use rand::rngs::SmallRng;
 use ringcached_cluster::{NodeInfo, PartitionClaim};
 use ringcached_ring::NodeId;
+use ringcached_wire::encode_info;
 use ringcached_wire::gossip::{
     GOSSIP_BYTES_MAX, GossipMessage, Identity, SwimHeader, SwimMember, SwimMessage, SwimState,
     encode_swim,
@@ -106,13 +107,7 @@ impl FailureDetector {
 
     pub(crate) fn find_member(&self, node: NodeId) -> Option<SwimMember> {
         let mut members = self.swim.iter_membership_state();
-        let member = members.find(|member| member.id().node() == node)?;
-        let state = match member.state() {
-            State::Alive => SwimState::Alive,
-            State::Suspect => SwimState::Suspect,
-            State::Down => SwimState::Down,
-        };
-        Some(SwimMember { identity: *member.id(), incarnation: member.incarnation(), state })
+        members.find(|member| member.id().node() == node).map(member_out)
     }
 
     /// A random member that is alive or suspect.
@@ -306,7 +301,7 @@ impl FailureDetector {
 
     /// Attaches this node's info to the next packets.
     pub(crate) fn attach_info(&mut self, info: &NodeInfo) {
-        if let Some(bytes) = bytes_of(info) {
+        if let Ok(bytes) = encode_info(info) {
             let _ = self.swim.add_broadcast(&bytes);
         }
     }
@@ -377,7 +372,7 @@ mod tests {
     fn the_framing_of_a_packet_never_changes() {
         let [from, to, identity] = [1, 2, 3].map(|id| Identity::new(NodeId(id), 1, address(id)));
         let member = SwimMember { identity, incarnation: 4, state: SwimState::Alive };
-        let attached = bytes_of(&info(1)).unwrap();
+        let attached = encode_info(&info(1)).unwrap();
         let packet = [
             encode_swim(&SwimHeader { from, incarnation: 0, to, message: SwimMessage::Gossip }),
             vec![0, 1],

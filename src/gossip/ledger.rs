@@ -6,15 +6,15 @@
 
 use crate::infos::NodeInfos;
 use bytes::{Buf, BufMut};
-use foca::{Header, Invalidates, Member, Message, State};
+use foca::{Header, Member, Message, State};
 use ringcached_cluster::NodeInfo;
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
+use ringcached_wire::decode_info;
 use ringcached_wire::gossip::{
-    GossipDecodeError, Identity, SwimHeader, SwimMember, SwimMessage, SwimState, encode_swim,
-    swim_header, swim_member,
+    GossipDecodeError, Identity, NodeInfoVersion, SwimHeader, SwimMember, SwimMessage, SwimState,
+    encode_swim, swim_header, swim_member,
 };
-use ringcached_wire::{decode_info, encode_info};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A handle to the shared state.
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub(crate) struct GossipLedger(Arc<Mutex<LedgerState>>);
 
 /// The shared state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LedgerState {
     /// All known node infos.
     pub(crate) infos: NodeInfos,
@@ -50,14 +50,11 @@ pub(crate) struct Probe {
 
 impl GossipLedger {
     pub(crate) fn new(me: NodeId) -> Self {
+        let infos = NodeInfos::new(me);
         Self(Arc::new(Mutex::new(LedgerState {
-            infos: NodeInfos::new(me),
-            received_infos: Vec::new(),
-            received_members: Vec::new(),
-            sender: None,
-            received_header: None,
-            probe: None,
+            infos,
             spreads_deaths: true,
+            ..LedgerState::default()
         })))
     }
 
@@ -136,13 +133,10 @@ impl foca::Codec<Identity> for Codec {
         member: &Member<Identity>,
         buf: impl BufMut,
     ) -> Result<(), GossipDecodeError> {
-        let state = match member.state() {
-            State::Alive => SwimState::Alive,
-            State::Down if self.0.lock().spreads(member.id()) => SwimState::Down,
-            State::Suspect | State::Down => SwimState::Suspect,
-        };
-        let member =
-            SwimMember { identity: *member.id(), incarnation: member.incarnation(), state };
+        let mut member = member_out(member);
+        if member.state == SwimState::Down && !self.0.lock().spreads(&member.identity) {
+            member.state = SwimState::Suspect;
+        }
         put(&encode_swim(&member), buf)
     }
 
@@ -174,6 +168,15 @@ fn get<T>(
     let (value, length) = read(buf.chunk())?;
     buf.advance(length);
     Ok(value)
+}
+
+pub(crate) fn member_out(member: &Member<Identity>) -> SwimMember {
+    let state = match member.state() {
+        State::Alive => SwimState::Alive,
+        State::Suspect => SwimState::Suspect,
+        State::Down => SwimState::Down,
+    };
+    SwimMember { identity: *member.id(), incarnation: member.incarnation(), state }
 }
 
 pub(crate) fn header_out(header: &Header<Identity>) -> SwimHeader {
@@ -222,44 +225,23 @@ fn header_in(header: &SwimHeader) -> Header<Identity> {
     Header { src: header.from, src_incarnation: header.incarnation, dst: header.to, message }
 }
 
-/// Identifies the version of a node info that is being broadcast.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeInfoKey {
-    node: NodeId,
-    generation: u64,
-    sequence: u64,
-}
-
-impl Invalidates for NodeInfoKey {
-    fn invalidates(&self, other: &Self) -> bool {
-        self.node == other.node
-            && (self.generation, self.sequence) >= (other.generation, other.sequence)
-    }
-}
-
 /// Receives the node infos that are attached to packets of the failure detector.
 #[derive(Debug)]
 pub(crate) struct NodeInfoHandler(pub(crate) GossipLedger);
 
 impl foca::BroadcastHandler<Identity> for NodeInfoHandler {
-    type Key = NodeInfoKey;
+    type Key = NodeInfoVersion;
     type Error = GossipDecodeError;
 
     fn receive_item(
         &mut self,
         data: &[u8],
         sender: Option<&Identity>,
-    ) -> Result<Option<NodeInfoKey>, GossipDecodeError> {
+    ) -> Result<Option<NodeInfoVersion>, GossipDecodeError> {
         let info = decode_info(data).map_err(|_| GossipDecodeError)?;
-        let key =
-            NodeInfoKey { node: info.node, generation: info.generation, sequence: info.sequence };
+        let key = NodeInfoVersion::new(info.node, info.generation, info.sequence);
         // A node info without a sender is this node's own.
         let is_newer = sender.is_none() || self.0.lock().store_info(info);
         Ok(is_newer.then_some(key))
     }
-}
-
-/// Encodes a node info, or returns `None` if it exceeds a length limit.
-pub(crate) fn bytes_of(info: &NodeInfo) -> Option<Vec<u8>> {
-    encode_info(info).ok()
 }

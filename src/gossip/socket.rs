@@ -101,7 +101,6 @@ pub struct Gossip {
     info: watch::Sender<NodeInfo>,
     claim: watch::Sender<PartitionClaim>,
     seeds: watch::Receiver<SeedsFound>,
-    local: SocketAddr,
     task: JoinHandle<()>,
 }
 
@@ -119,7 +118,6 @@ impl Gossip {
         let _ = ringcached_os::grow_receive_buffer(socket.as_fd(), RECEIVE_BUFFER_BYTES);
         socket.set_nonblocking(true)?;
         let socket = UdpSocket::from_std(socket)?;
-        let local = socket.local_addr()?;
         let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
         let (info, infos) = watch::channel(start.me.clone());
         let (claim, claims) = watch::channel(PartitionClaim::NEWCOMER);
@@ -147,13 +145,7 @@ impl Gossip {
             claims,
             seeds: seeds.clone(),
         }));
-        Ok(Self { commands, info, claim, seeds, local, task })
-    }
-
-    /// The address of the socket.
-    #[must_use]
-    pub fn local_addr(&self) -> SocketAddr {
-        self.local
+        Ok(Self { commands, info, claim, seeds, task })
     }
 
     /// The seed addresses that are known by now.
@@ -419,7 +411,7 @@ mod tests {
     #[tokio::test]
     async fn nodes_find_each_other_and_leave() {
         let mut first = node(1, 7, &[]);
-        let seeds = [first.gossip.local_addr()];
+        let seeds = [first.info.peer];
         let mut second = node(2, 7, &seeds);
         let mut third = node(3, 7, &seeds);
         for node in [&mut first, &mut second, &mut third] {
@@ -445,7 +437,7 @@ mod tests {
     async fn nodes_find_each_other_whatever_their_clocks_say() {
         const HOUR_MS: u64 = 3_600_000;
         let mut first = node_ahead(HOUR_MS, 1, 7, &[]);
-        let seeds = [first.gossip.local_addr()];
+        let seeds = [first.info.peer];
         let mut second = node_ahead(0, 2, 7, &seeds);
         let mut third = node_ahead(2 * HOUR_MS, 3, 7, &seeds);
         for node in [&mut first, &mut second, &mut third] {
@@ -456,13 +448,13 @@ mod tests {
     #[tokio::test]
     async fn a_node_with_another_secret_is_refused_and_notified() {
         let mut first = node(1, 7, &[]);
-        let mut stranger = node(2, 8, &[first.gossip.local_addr()]);
+        let mut stranger = node(2, 8, &[first.info.peer]);
         let refused = first.refused.wait_for(Option::is_some);
         let refused = *timeout(PATIENCE, refused).await.unwrap().unwrap();
         assert_eq!(refused, Some(SealRefusal::OtherSecret));
         let rejected = stranger.rejected.wait_for(Option::is_some);
         let rejected = *timeout(PATIENCE, rejected).await.unwrap().unwrap();
-        assert_eq!(rejected, Some(first.gossip.local_addr()));
+        assert_eq!(rejected, Some(first.info.peer));
         assert_eq!(*first.rejected.borrow(), None, "the first node has no seeds");
         assert!(first.members.borrow().is_empty() && stranger.members.borrow().is_empty());
     }
@@ -471,7 +463,7 @@ mod tests {
     async fn an_announcement_is_enough() {
         let mut first = node(1, 7, &[]);
         let mut second = node(2, 7, &[]);
-        first.gossip.greet(Identity::new(NodeId(2), 1, second.gossip.local_addr()));
+        first.gossip.greet(Identity::new(NodeId(2), 1, second.info.peer));
         becomes(&mut first, |members| live(members) == 1).await;
         becomes(&mut second, |members| live(members) == 1).await;
     }

@@ -141,6 +141,13 @@ impl NodeInfoVersion {
     }
 }
 
+impl foca::Invalidates for NodeInfoVersion {
+    fn invalidates(&self, other: &Self) -> bool {
+        self.node == other.node
+            && (self.generation, self.sequence) >= (other.generation, other.sequence)
+    }
+}
+
 /// The process that a message is meant for. Its address does not tell, because addresses are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Recipient {

@@ -1,6 +1,6 @@
 //! What nodes tell each other about the changes that they pass on to remote caches.
 
-use crate::codec::{CODEC, DecodeError, append, list};
+use crate::codec::{DecodeError, append, decode, list};
 use bincode::de::BorrowDecoder;
 use bincode::error::DecodeError as BincodeError;
 use bincode::{BorrowDecode, Encode};
@@ -167,11 +167,7 @@ impl SavedOutbox {
     /// # Errors
     /// Refuses any other bytes.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-        match bincode::borrow_decode_from_slice(bytes, CODEC) {
-            Ok((saved, used)) if used == bytes.len() => Ok(saved),
-            Ok(_) => Err(DecodeError::Trailing),
-            Err(_) => Err(DecodeError::Malformed),
-        }
+        decode(bytes)
     }
 }
 
