@@ -10,7 +10,6 @@ use super::{ClientBuilder, ClientError};
 use bytes::Bytes;
 use ringcached_protocol::item::Key;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -285,10 +284,8 @@ impl Client {
 }
 
 fn time_to_live(ttl: Option<Duration>) -> String {
-    let mut flags = String::new();
-    if let seconds @ 1.. = ttl_s(ttl) {
-        // Writing to memory does not fail.
-        let _ = write!(flags, " T{seconds}");
+    match ttl_s(ttl) {
+        0 => String::new(),
+        seconds => format!(" T{seconds}"),
     }
-    flags
 }

@@ -1,6 +1,6 @@
 //! Lists the keys of one server by `lru_crawler metadump`, as a stream.
 
-use super::node::ByteStream;
+use super::node::{ByteStream, host_of};
 use super::reply::invalid;
 use super::{ClientBuilder, ClientError};
 use ringcached_protocol::item::{Key, uri_decoded};
@@ -41,7 +41,7 @@ impl KeyDump {
     /// If the server cannot be reached, forbids dumps, or is busy with another one.
     pub async fn open(builder: &ClientBuilder, address: &str) -> Result<Self, ClientError> {
         let options = &builder.options;
-        Self::over(options.open_in_time(address).await?, options.timeout).await
+        Self::over(options.open_in_time(address, host_of(address)).await?, options.timeout).await
     }
 
     /// Asks the server at the other end of a stream.

@@ -141,17 +141,13 @@ impl ServerNode {
     async fn connect(&self) -> Result<PipelinedConnection, ClientError> {
         let stream = self.open_stream().await?;
         let connection = PipelinedConnection::start(stream, self.options.timeout);
+        // A node of another cluster may have taken over this address.
         if self.options.ring_seed.get().is_some() {
-            self.check_cluster(&connection).await?;
+            let replies =
+                connection.request(1, |out| out.extend_from_slice(b"stats ring seed\r\n"));
+            self.check_seed(&replies.await?.pop().unwrap_or_default().into_statistics()?)?;
         }
         Ok(connection)
-    }
-
-    /// Makes sure that no node of another cluster has taken over this address.
-    async fn check_cluster(&self, connection: &PipelinedConnection) -> Result<(), ClientError> {
-        let replies = connection.request(1, |out| out.extend_from_slice(b"stats ring seed\r\n"));
-        let answer = replies.await?.pop().unwrap_or_default().into_statistics()?;
-        self.check_seed(&answer)
     }
 
     /// Makes sure that a node's answer to `stats ring seed` is that of the client's cluster, if it has one yet.
@@ -162,19 +158,11 @@ impl ServerNode {
         };
         // A node that hides its ring cannot tell.
         if answer.is_empty() || own.copied() == seed_in(answer) {
-            Ok(())
-        } else {
-            Err(self.other_cluster())
+            return Ok(());
         }
-    }
-
-    /// The error for an address at which another cluster answers.
-    fn other_cluster(&self) -> ClientError {
         let why = "it belongs to another cluster now; to use that one, restart the client";
-        ClientError::Unreachable {
-            address: self.address.clone(),
-            cause: io::Error::other(why).into(),
-        }
+        let cause = io::Error::other(why).into();
+        Err(ClientError::Unreachable { address: self.address.clone(), cause })
     }
 }
 
@@ -225,16 +213,8 @@ impl Options {
         Ok(stream)
     }
 
-    /// Connects to a server whose certificate has the host of its address, within the timeout.
+    /// Connects to a server whose certificate has this name, within the timeout.
     pub(super) async fn open_in_time(
-        &self,
-        address: &str,
-    ) -> Result<Box<dyn ByteStream>, ClientError> {
-        self.open_in_time_as(address, host_of(address)).await
-    }
-
-    /// Does the same for a server whose certificate has this name.
-    pub(super) async fn open_in_time_as(
         &self,
         address: &str,
         tls_name: &str,
@@ -323,11 +303,7 @@ impl std::fmt::Debug for Redacted {
 pub(super) struct ClientTls(pub(super) TlsConnector);
 
 impl ClientTls {
-    pub(super) async fn connect(
-        &self,
-        name: &str,
-        stream: TcpStream,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    async fn connect(&self, name: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
         self.0.connect(name, stream).await
     }

@@ -72,7 +72,7 @@ impl RemoteServer {
     ) -> Result<Self, ClientError> {
         let options = &builder.options;
         let named = if host_of(seed).parse::<IpAddr>().is_ok() { address } else { seed };
-        let stream = options.open_in_time_as(address, host_of(named)).await?;
+        let stream = options.open_in_time(address, host_of(named)).await?;
         Ok(Self::over(stream, options.timeout))
     }
 

@@ -67,6 +67,7 @@ impl<'a> WireKey<'a> {
 /// A number that no other client has.
 #[must_use]
 pub fn random() -> u64 {
+    // The standard library's only source of randomness.
     RandomState::new().hash_one(SystemTime::now()).max(1)
 }
 

@@ -37,7 +37,7 @@ const JUDGE_AFTER: Duration = Duration::from_secs(5);
 const HEAL_WAIT: Duration = Duration::from_secs(15);
 
 /// This node's queues.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RemoteOutbox {
     started: Timestamp,
     queue_bytes: usize,
@@ -105,19 +105,7 @@ pub(crate) struct ClusterProgress {
 
 impl RemoteOutbox {
     pub(crate) fn new(started: Timestamp) -> Self {
-        Self {
-            started,
-            queue_bytes: 0,
-            staging: Arc::default(),
-            last_number: 0,
-            queues: Vec::new(),
-            peers: BTreeMap::new(),
-            cluster: ClusterFacts::default(),
-            underreplicated_until: started,
-            history: OutboxHistory::default(),
-            restored: SavedOutbox::default(),
-            last_report: None,
-        }
+        Self { started, underreplicated_until: started, ..Self::default() }
     }
 
     /// Replaces the targets. Those that stay keep their backlog.
@@ -356,8 +344,7 @@ impl RemoteOutbox {
         now: Timestamp,
         events: &mut Vec<OutboxEvent>,
     ) {
-        let targets: Vec<RemoteTarget> =
-            self.queues.iter().map(|queue| queue.target.clone()).collect();
+        let targets: Vec<RemoteTarget> = self.targets().cloned().collect();
         for target in targets {
             let Some((peer, queue)) = self.peers.get(&node).zip(self.queue(target.id())) else {
                 continue;
@@ -396,11 +383,8 @@ impl RemoteOutbox {
 
     /// Forgets the nodes that are gone, once no entry is as old as their absence.
     fn forget_old_peers(&mut self, now: Timestamp) {
-        let targets = self.queues.iter().map(|queue| queue.target.id());
-        let oldest = targets
-            .filter_map(|target| self.progress(target, now))
-            .map(|progress| progress.current_until);
-        let oldest = oldest.min().unwrap_or(now);
+        let progress = self.targets().filter_map(|target| self.progress(target.id(), now));
+        let oldest = progress.map(|progress| progress.current_until).min().unwrap_or(now);
         self.peers.retain(|node, peer| {
             self.cluster.owners.contains(node)
                 || peer.silence(now) < JUDGE_AFTER

@@ -1,6 +1,7 @@
 //! The hit ratios that a cluster would have with more or less memory.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// With fewer sampled reads or keys, chance moves a forecast by several points.
 const SAMPLED_READS_MIN: f64 = 500.0;
@@ -142,12 +143,7 @@ impl Forecast {
     /// Adds up the figures of all nodes.
     #[must_use]
     pub fn of(inputs: &[ForecastInput]) -> Self {
-        let mut names: Vec<&str> = Vec::new();
-        for input in inputs {
-            if let Err(at) = names.binary_search(&input.namespace.as_str()) {
-                names.insert(at, &input.namespace);
-            }
-        }
+        let names: BTreeSet<&str> = inputs.iter().map(|input| input.namespace.as_str()).collect();
         let namespaces = names.into_iter().map(|name| Outlook::of(inputs, Some(name)));
         Self { cluster: Outlook::of(inputs, None), namespaces: namespaces.collect() }
     }

@@ -132,12 +132,10 @@ fn hottest(keys: Vec<HotKey>) -> Vec<HotKey> {
     let mut sums: BTreeMap<String, HotKey> = BTreeMap::new();
     for key in keys {
         let sum = sums.entry(key.key.clone()).or_default();
-        *sum = HotKey {
-            requests_per_s: sum.requests_per_s + key.requests_per_s,
-            bytes_per_s: sum.bytes_per_s + key.bytes_per_s,
-            mirror_reads_per_s: sum.mirror_reads_per_s + key.mirror_reads_per_s,
-            key: key.key,
-        };
+        sum.key = key.key;
+        sum.requests_per_s += key.requests_per_s;
+        sum.bytes_per_s += key.bytes_per_s;
+        sum.mirror_reads_per_s += key.mirror_reads_per_s;
     }
     let mut keys: Vec<HotKey> = sums.into_values().collect();
     keys.sort_by(|one, other| other.requests_per_s.total_cmp(&one.requests_per_s));

@@ -162,7 +162,7 @@ impl<S: Subscriber> Layer<S> for RecentEvents {
         let mut about = AboutNode::default();
         event.record(&mut about);
         self.add(ringcached_report::Event {
-            time_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
+            time_ms: crate::clock::wall_ms(),
             level,
             about: about.0,
             message: text.chars().take(EVENT_CHARS_MAX).collect(),

@@ -1,6 +1,7 @@
 //! Counts requests by the prefix of their keys, for `stats detail`.
 
 use super::per_thread::PerThread;
+use super::wiring::TelemetryConfig;
 use ringcached_protocol::memcache::KeyText;
 use ringcached_sync::Locked;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,22 +45,16 @@ pub struct Counts {
 }
 
 impl Prefixes {
-    /// Creates empty counts; a key's prefix ends before the first `delimiter`.
+    /// Creates empty counts; a key's prefix ends before the first delimiter.
     #[must_use]
-    pub(crate) fn disabled(delimiter: u8) -> Self {
+    pub(crate) fn new(config: TelemetryConfig) -> Self {
         Self {
-            enabled: AtomicBool::new(false),
-            delimiter,
+            enabled: AtomicBool::new(config.counts_prefixes),
+            delimiter: config.prefix_delimiter,
             counts: PerThread::default(),
             admitted: Box::default(),
             admitted_count: AtomicUsize::new(0),
         }
-    }
-
-    /// Like [`Self::disabled`], but counts from the start.
-    #[must_use]
-    pub(crate) fn enabled(delimiter: u8) -> Self {
-        Self { enabled: AtomicBool::new(true), ..Self::disabled(delimiter) }
     }
 
     /// Whether requests are counted.
@@ -155,6 +150,9 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
+    const COUNTING: TelemetryConfig =
+        TelemetryConfig { prefix_delimiter: b':', counts_prefixes: true, slow_request_ms: 0 };
+
     fn shown(prefixes: &Prefixes) -> Vec<(Vec<u8>, u64)> {
         let all = prefixes.sums();
         all.iter().map(|(prefix, counts)| (prefix.to_vec(), counts.gets)).collect()
@@ -162,7 +160,7 @@ mod tests {
 
     #[test]
     fn keys_are_counted_by_prefix() {
-        let prefixes = Prefixes::enabled(b':');
+        let prefixes = Prefixes::new(COUNTING);
         for key in [&b"a:1"[..], b"a:2", b"b", b":c"] {
             prefixes.count(key, |counts| counts.gets += 1);
         }
@@ -176,7 +174,7 @@ mod tests {
 
     #[test]
     fn prefixes_are_bounded() {
-        let prefixes = Prefixes::enabled(b':');
+        let prefixes = Prefixes::new(COUNTING);
         for key in 0..PREFIXES_MAX + 10 {
             prefixes.count(format!("{key}:").as_bytes(), |counts| counts.gets += 1);
         }
@@ -187,7 +185,7 @@ mod tests {
 
     #[test]
     fn threads_count_the_same_prefixes_without_waiting_for_each_other() {
-        let prefixes = Prefixes::enabled(b':');
+        let prefixes = Prefixes::new(COUNTING);
         let count = |key| prefixes.count(format!("{key}:").as_bytes(), |counts| counts.gets += 1);
         (0..PREFIXES_MAX).for_each(count);
         let (ended, has_ended) = mpsc::channel();

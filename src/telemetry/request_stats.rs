@@ -45,11 +45,7 @@ impl RequestStats {
             latencies: (0..threads).map(|_| Latencies::default()).collect(),
             hot_keys: (0..threads).map(|_| HotKeys::default()).collect(),
             key_sample: KeySample::new(threads),
-            prefixes: if config.counts_prefixes {
-                Prefixes::enabled(config.prefix_delimiter)
-            } else {
-                Prefixes::disabled(config.prefix_delimiter)
-            },
+            prefixes: Prefixes::new(config),
             slow_log: SlowLog::new(config.slow_request_ms, threads),
             wait_times: WaitTimes::default(),
             local_reads: PerThread::default(),

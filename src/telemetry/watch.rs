@@ -212,10 +212,7 @@ impl Watcher {
 
     /// Returns the previous backlog.
     fn update_backlog(&self, change: impl Fn(u64) -> u64) -> u64 {
-        let change = |backlog| Some(change(backlog));
-        let (Ok(previous) | Err(previous)) =
-            self.backlog.try_update(Ordering::AcqRel, Ordering::Acquire, change);
-        previous
+        self.backlog.update(Ordering::AcqRel, Ordering::Acquire, change)
     }
 }
 

@@ -98,8 +98,7 @@ impl ClusterReport {
 
     fn full_memory(&self) -> Option<String> {
         let share = self.misses.evicted_per_s / self.traffic.reads_per_s;
-        let full = self.reports().filter(|(_, report)| report.misses.evicted_per_s > 0.0);
-        let full: Vec<&str> = full.map(|(name, _)| name).collect();
+        let full = self.names_reporting(|report| report.misses.evicted_per_s > 0.0);
         (share > EVICTED_SHARE).then(|| {
             if let Some(names) = self.namespaces_behind_all_evictions() {
                 return format!(
