@@ -1,23 +1,21 @@
 //! A node of a cluster in the process of its client.
 
 use crate::{NodeError, NodeOptionError};
-use ringcached_client::internal::{EmbeddedNode, Redacted, embedded_client};
-use ringcached_client::{Bytes, Client};
+use ringcached_client::Client;
+use ringcached_client::internal::{Redacted, embedded_client};
 use ringcached_cluster::NODE_NAME_BYTES_MAX;
 use ringcached_connections::{Stop, Stopper};
 use ringcached_credentials::Keyring;
 use ringcached_gossip::{GossipConfig, Seed};
-use ringcached_node::LocalReads;
 use ringcached_node::{
     ClusterConfig, DrainHandle, HandOverScope, ListenAt, ListenerTls, MEMORY_BYTES_MAX, NodeStatus,
     Running, RunningHandOver, ServerConfig, Serving,
 };
-use ringcached_protocol::item::Key;
 use ringcached_ring::{COPIES_MAX, Node, NodeId};
 use ringcached_wire::CLUSTER_NAME_BYTES_MAX;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::{ControlFlow, Deref};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -44,7 +42,7 @@ const CANCEL_CHECK_PERIOD: Duration = Duration::from_millis(50);
 pub struct LocalNode {
     client: Client,
     #[cfg(test)]
-    memory: Arc<NodeMemory>,
+    memory: Arc<ringcached_node::LocalReads>,
     address: SocketAddr,
     peer_address: SocketAddr,
     hand_over: DrainHandle,
@@ -242,7 +240,7 @@ impl LocalNode {
     fn new(running: &Running, ended: oneshot::Receiver<io::Result<()>>) -> Result<Self, NodeError> {
         let none = || not_started("it has no address");
         let address = *running.addresses().first().ok_or_else(none)?;
-        let memory = Arc::new(NodeMemory(running.local_reads()));
+        let memory = Arc::new(running.local_reads());
         let client = embedded_client(address, memory.clone()).map_err(not_started)?;
         Ok(Self {
             client,
@@ -294,16 +292,6 @@ impl LocalNode {
         self.stopper.stop(Stop::Graceful);
         (&mut self.ended).await.map_err(panicked)?.map_err(NodeError::Failed)?;
         outcome.map(drop).ok_or(NodeError::HandOverStuck)
-    }
-}
-
-/// What the client of a [`LocalNode`] reads without a request.
-#[derive(Debug)]
-struct NodeMemory(LocalReads);
-
-impl EmbeddedNode for NodeMemory {
-    fn read(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
-        self.0.get(key, recache_s)
     }
 }
 
@@ -392,6 +380,8 @@ mod tests {
     use super::*;
     use metrics_exporter_prometheus::PrometheusBuilder;
     use ringcached_client::ClientError;
+    use ringcached_client::internal::EmbeddedNode;
+    use ringcached_protocol::item::Key;
     use std::io::{Read, Write};
     use std::net::TcpStream;
     use std::sync::atomic::{AtomicU64, Ordering};

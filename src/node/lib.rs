@@ -33,7 +33,7 @@ pub use server::{
     StartError, TakenPort,
 };
 pub use settings::{Settings, random_id};
-pub use threads::metrics::MetricsThread;
+pub use threads::background::BackgroundThread;
 pub use warm::WarmFile;
 
 // What the configuration and the status of a node are made of.

@@ -1,6 +1,7 @@
 //! Reads the items of a node from other threads of its process, without a connection.
 
 use bytes::Bytes;
+use ringcached_client::internal::EmbeddedNode;
 use ringcached_protocol::item::{Get, HashedKey, Key, RecacheState, RecacheTerms, reads_only};
 use ringcached_replication::{Authority, Namespaces, Primary, ReplicationParts, SharedView};
 use ringcached_store::{ReadMode, Store, StoredItem};
@@ -33,14 +34,16 @@ impl LocalReads {
             namespaces: Arc::clone(&parts.namespaces),
         }
     }
+}
 
+impl EmbeddedNode for LocalReads {
     /// Breaks with the value of an item, or with none if there is no item. Continues if the read has
     /// to be a request: another node may be the primary, the value may be on flash, or the reader may have to recache the
     /// value. That is so too if the item expires in less than `recache_s` seconds.
     ///
     /// The node is the primary before and after it looks at the item, by one and the same view. So
     /// no other node can have executed a write in between.
-    pub fn get(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
+    fn read(&self, key: Key<'_>, recache_s: Option<i64>) -> ControlFlow<Option<Bytes>> {
         let Some(store) = self.store.upgrade() else { return ControlFlow::Continue(()) };
         let view = self.view.load();
         let key = HashedKey { key, hash: view.hash(key.bytes()) };
@@ -145,7 +148,7 @@ mod tests {
     }
 
     fn get(reads: &LocalReads, key: &str) -> ControlFlow<Option<Bytes>> {
-        reads.get(Key::new(key.as_bytes()).unwrap(), None)
+        reads.read(Key::new(key.as_bytes()).unwrap(), None)
     }
 
     const VALUE: ControlFlow<Option<Bytes>> = ControlFlow::Break(Some(Bytes::from_static(b"v")));
@@ -218,7 +221,7 @@ mod tests {
         let reads = LocalReads::new(&parts);
         lease(&parts, Duration::from_secs(60));
         write(&parts, &own, Expiry::from_client(10, parts.clock.now()));
-        let get = |recache_s| reads.get(Key::new(own.as_bytes()).unwrap(), Some(recache_s));
+        let get = |recache_s| reads.read(Key::new(own.as_bytes()).unwrap(), Some(recache_s));
         assert_eq!((get(5), get(20)), (VALUE, REQUEST));
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::server::flash::FlashConfig;
 use ringcached_access::{RequestsPerS, Users};
+use ringcached_client::internal::random;
 use ringcached_cluster::ReadFrom;
 use ringcached_connections::OverLimit;
 use ringcached_control::{ClusterOptions, DiscoveryScope};
@@ -10,9 +11,7 @@ use ringcached_frontend::Binding;
 use ringcached_namespace::NamespaceList;
 use ringcached_replication::TransferLimit;
 use ringcached_ring::{Layout, NodeId};
-use std::collections::hash_map::RandomState;
-use std::hash::BuildHasher;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// Milliseconds from which on a request is slow, unless `--slow-request` says otherwise. Most
 /// requests take less than one.
@@ -24,8 +23,7 @@ pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
 /// A random identity for a new node.
 #[must_use]
 pub fn random_id() -> NodeId {
-    // The standard library's only source of randomness.
-    NodeId(RandomState::new().hash_one(SystemTime::now()))
+    NodeId(random())
 }
 
 /// The settings that a node was started with.

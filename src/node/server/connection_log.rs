@@ -2,89 +2,57 @@
 
 use ringcached_connections::{ClientAddress, ConnectionEvent, ConnectionRecord, Transport};
 use ringcached_telemetry::{Topic, Watchers, now};
-use std::fmt;
-use std::sync::Arc;
 use tracing::{debug, trace};
 
-/// Listens to the events of client connections.
-pub(crate) struct ConnectionLog {
-    watch: Arc<Watchers>,
-    connections_max: usize,
+pub(super) fn log(event: &ConnectionEvent<'_>, watch: &Watchers, connections_max: usize) {
+    if watch.wants(Topic::ConnectionEvents) {
+        notify_watchers(event, watch);
+    }
+    match *event {
+        ConnectionEvent::Opened(connection) => {
+            trace!("client {} connected from {}", connection.id, connection.peer);
+        }
+        ConnectionEvent::Closed(connection, reason) => {
+            let id = connection.id;
+            let peer = &connection.peer;
+            if reason.is_kick() {
+                debug!("client {id} from {peer} closed: {reason}");
+            } else {
+                trace!("client {id} from {peer} closed: {reason}");
+            }
+        }
+        ConnectionEvent::OverLimit(peer) => {
+            debug!("client {peer} refused: {connections_max} connections are open");
+        }
+        ConnectionEvent::Shortage(error) => {
+            debug!("not accepting new clients for now: {error}");
+        }
+    }
 }
 
-impl ConnectionLog {
-    pub(crate) fn new(watch: &Arc<Watchers>, connections_max: usize) -> Self {
-        Self { watch: Arc::clone(watch), connections_max }
-    }
-
-    /// Reports a connection event.
-    pub(crate) fn report(&self, event: &ConnectionEvent<'_>) {
-        if self.watch.wants(Topic::ConnectionEvents) {
-            self.notify_watchers(event);
+/// Notifies watchers of opened and closed connections, the only connection events that memcached
+/// reports.
+fn notify_watchers(event: &ConnectionEvent<'_>, watch: &Watchers) {
+    let text = match *event {
+        ConnectionEvent::Opened(connection) => {
+            format!("type=conn_new {} cfd={}", remote_address(connection), connection.id)
         }
-        match *event {
-            ConnectionEvent::Opened(connection) => {
-                trace!("client {} connected from {}", connection.id, connection.peer);
-            }
-            ConnectionEvent::Closed(connection, reason) => {
-                let id = connection.id;
-                let peer = &connection.peer;
-                if reason.is_kick() {
-                    debug!("client {id} from {peer} closed: {reason}");
-                } else {
-                    trace!("client {id} from {peer} closed: {reason}");
-                }
-            }
-            ConnectionEvent::OverLimit(peer) => {
-                let max = self.connections_max;
-                debug!("client {peer} refused: {max} connections are open");
-            }
-            ConnectionEvent::Shortage(error) => {
-                debug!("not accepting new clients for now: {error}");
-            }
+        ConnectionEvent::Closed(connection, reason) => {
+            let address = remote_address(connection);
+            format!("type=conn_close {address} reason={reason} cfd={}", connection.id)
         }
-    }
-
-    /// Notifies watchers of opened and closed connections, the only connection events that
-    /// memcached reports.
-    fn notify_watchers(&self, event: &ConnectionEvent<'_>) {
-        let notify = |text: fmt::Arguments<'_>| {
-            self.watch.publish(Topic::ConnectionEvents, now(), text);
-        };
-        match *event {
-            ConnectionEvent::Opened(connection) => {
-                notify(format_args!("type=conn_new {}", ConnectionName(connection)));
-            }
-            ConnectionEvent::Closed(connection, reason) => {
-                let address = RemoteAddress(connection);
-                let client = connection.id;
-                notify(format_args!("type=conn_close {address} reason={reason} cfd={client}"));
-            }
-            ConnectionEvent::OverLimit(_) | ConnectionEvent::Shortage(_) => {}
-        }
-    }
+        ConnectionEvent::OverLimit(_) | ConnectionEvent::Shortage(_) => return,
+    };
+    watch.publish(Topic::ConnectionEvents, now(), format_args!("{text}"));
 }
 
 /// The remote end of a connection, in memcached's format.
-struct RemoteAddress<'a>(&'a ConnectionRecord);
-
-impl fmt::Display for RemoteAddress<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.peer {
-            ClientAddress::V4(at) => write!(f, "rip={} rport={}", at.ip(), at.port())?,
-            ClientAddress::V6(at) => write!(f, "rip={} rport={}", at.ip(), at.port())?,
-            ClientAddress::Unix => f.write_str("rip=unix rport=0")?,
-        }
-        let local = self.0.transport == Transport::Unix;
-        write!(f, " transport={}", if local { "local" } else { "tcp" })
-    }
-}
-
-/// The remote end and the number of a connection, in memcached's format.
-struct ConnectionName<'a>(&'a ConnectionRecord);
-
-impl fmt::Display for ConnectionName<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} cfd={}", RemoteAddress(self.0), self.0.id)
-    }
+fn remote_address(connection: &ConnectionRecord) -> String {
+    let peer = match &connection.peer {
+        ClientAddress::V4(at) => format!("rip={} rport={}", at.ip(), at.port()),
+        ClientAddress::V6(at) => format!("rip={} rport={}", at.ip(), at.port()),
+        ClientAddress::Unix => "rip=unix rport=0".to_owned(),
+    };
+    let transport = if connection.transport == Transport::Unix { "local" } else { "tcp" };
+    format!("{peer} transport={transport}")
 }

@@ -13,16 +13,15 @@ use crate::relay::Relay;
 use crate::settings::{Settings, random_id};
 use crate::shutdown::Shutdown;
 use crate::statistics::connections::ConnectionLines;
+use crate::threads::background::BackgroundThread;
 use crate::threads::control::{ControlThread, PeerSocket, SavedControl};
-use crate::threads::crawler::CrawlerThread;
-use crate::threads::metrics::MetricsThread;
 use crate::threads::worker::SessionFactory;
+use crate::threads::{crawler, metrics};
 use crate::warm::write::WarmContents;
 use crate::warm::{ConsumedFile, LoadedMemory, WarmFile, WarmRestart, WarmStop};
 use crate::wiring::{BUFFERS_BYTES_MIN, NodeHost, NodeParts};
 use bind::BoundListeners;
 use cluster_config::ClusterConfig;
-use connection_log::ConnectionLog;
 use flash::OpenFlash;
 use panel::NodeStatus;
 use ringcached_access::KeyPrefixes;
@@ -42,7 +41,7 @@ use ringcached_sync::Locked;
 use ringcached_telemetry::{Clock, Log, now};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tracing::{error, info, warn};
@@ -294,7 +293,7 @@ pub struct Running {
     server: ServerHandle,
     tls: Option<Arc<Tls>>,
     clients: Clients,
-    crawler: CrawlerThread,
+    crawler: BackgroundThread,
     relay: RelayGuard,
     control: Option<ControlThread>,
     parts: Arc<NodeParts>,
@@ -337,9 +336,10 @@ impl Running {
         let view = SharedView::new(ClusterView::settled(&ring));
         let parts =
             Arc::new(NodeParts::new(config.node.id, settings, store, view, Clock::system(), &host));
-        let log = ConnectionLog::new(&parts.replication.telemetry.watch, clients.connections_max);
-        server.registry.on_event(move |event| log.report(event));
-        let crawler = CrawlerThread::start(&parts).map_err(StartError::Thread)?;
+        let watch = Arc::clone(&parts.replication.telemetry.watch);
+        let connections_max = clients.connections_max;
+        server.registry.on_event(move |event| connection_log::log(event, &watch, connections_max));
+        let crawler = crawler::start(&parts).map_err(StartError::Thread)?;
         let saved = Arc::new(Mutex::new(saved));
         parts.replication.removals.restore(&removals);
         if let Some(saved) = outbox {
@@ -372,10 +372,8 @@ impl Running {
         };
         let clients = Clients::start(&clients, &server, listeners, new_factory);
         let clients = clients.map_err(StartError::Thread)?;
-        if let Some((flash, config)) = flash.as_ref().zip(parts.settings.flash.as_ref()) {
-            claim_flash(flash, &config.path, &server.stopper)?;
-        }
-        let warm = read.map(|read| discard_warm_file(read, &server.stopper)).transpose()?;
+        let warm = claim_files(&parts.settings, flash.as_ref(), read);
+        let warm = warm.inspect_err(|_| server.stopper.stop(Stop::Now))?;
         if warm.is_some() {
             parts.control.drain.set_keeps_memory();
         }
@@ -393,7 +391,7 @@ impl Running {
     /// The name by which other nodes know this one. None if it cannot be part of a cluster.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
-        self.control.as_ref().map(ControlThread::name)
+        self.control.as_ref().map(|control| control.name.as_str())
     }
 
     /// The client addresses, with the ports in use.
@@ -422,13 +420,13 @@ impl Running {
     /// The gossip address, if the node belongs to a cluster.
     #[must_use]
     pub fn peer_address(&self) -> Option<SocketAddr> {
-        self.control.as_ref().map(ControlThread::address)
+        self.control.as_ref().map(|control| control.address)
     }
 
     /// Another node on this machine that this one could join, but is not configured to join.
     #[must_use]
     pub fn neighbour(&self) -> Option<SocketAddr> {
-        self.control.as_ref().and_then(ControlThread::neighbour)
+        self.control.as_ref().and_then(|control| control.neighbour)
     }
 
     /// The number of nodes that own slots, and how many of them serve, as this node knows it.
@@ -488,7 +486,7 @@ impl Running {
     /// The interface for operators. They can drain the node only if `draining` is given.
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
-        let grace = self.control.as_ref().map_or_default(ControlThread::grace);
+        let grace = self.control.as_ref().map_or_default(|control| control.grace);
         NodeStatus::new(&self.parts, self.stopper(), draining, grace)
     }
 
@@ -508,9 +506,9 @@ impl Running {
     ///
     /// # Errors
     /// If the thread cannot be started.
-    pub fn report_metrics(&self) -> Result<MetricsThread, StartError> {
+    pub fn report_metrics(&self) -> Result<BackgroundThread, StartError> {
         let name = self.name().map_or_else(|| self.id().0.to_string(), str::to_owned);
-        MetricsThread::start(&self.parts, &name).map_err(StartError::Thread)
+        metrics::start(&self.parts, &name).map_err(StartError::Thread)
     }
 
     /// A handle that stops the node from any thread.
@@ -639,20 +637,13 @@ fn clients_config(config: &ServerConfig) -> ClientsConfig {
     }
 }
 
-/// Creates the memory, and fills it from the warm file if there is one.
 fn open_flash(settings: &Settings) -> Result<Option<OpenFlash>, StartError> {
     let Some(config) = &settings.flash else { return Ok(None) };
     let opened = OpenFlash::open(config, settings.memory_bytes);
     opened.map(Some).map_err(|error| StartError::FlashFile(config.path.clone(), error))
 }
 
-fn claim_flash(flash: &OpenFlash, path: &Path, stopper: &Stopper) -> Result<(), StartError> {
-    flash.claim().map_err(|error| {
-        stopper.stop(Stop::Now);
-        StartError::FlashFile(path.to_owned(), error.into())
-    })
-}
-
+/// Creates the memory, and fills it from the warm file if there is one.
 fn memory(
     config: &ServerConfig,
     layout: &Layout,
@@ -684,14 +675,18 @@ fn memory(
     Ok(loaded)
 }
 
-/// Discards a warm file that was read, so that it is never read again. If that fails, the node
-/// stops.
-fn discard_warm_file(read: ConsumedFile, stopper: &Stopper) -> Result<WarmRestart, StartError> {
+/// Claims the flash file, and discards a warm file that was read, so that it is never read again.
+fn claim_files(
+    settings: &Settings,
+    flash: Option<&OpenFlash>,
+    read: Option<ConsumedFile>,
+) -> Result<Option<WarmRestart>, StartError> {
+    if let Some((flash, config)) = flash.zip(settings.flash.as_ref()) {
+        flash.claim().map_err(|error| StartError::FlashFile(config.path.clone(), error.into()))?;
+    }
+    let Some(read) = read else { return Ok(None) };
     let path = read.path().to_owned();
-    read.discard().map_err(|error| {
-        stopper.stop(Stop::Now);
-        StartError::WarmFile(path, error)
-    })
+    read.discard().map(Some).map_err(|error| StartError::WarmFile(path, error))
 }
 
 fn store_config(config: &ServerConfig, layout: &Layout, flash: Option<&OpenFlash>) -> StoreConfig {

@@ -1,6 +1,7 @@
 //! The background thread that removes expired items, carries out delayed flushes of prefixes,
 //! reports evictions and flushes to watchers, keeps the time for the flash file, and runs the forecast.
 
+use super::background::BackgroundThread;
 use crate::forecast::Forecaster;
 use crate::statistics::Statistics;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
@@ -14,8 +15,8 @@ use ringcached_telemetry::{Clock, Delays, Topic, Watchers};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 use tracing::{error, info, warn};
 
@@ -25,42 +26,28 @@ const CRAWL_STEP_ITEMS: u64 = 2_000;
 /// Maximum items that the crawler visits per second: a few percent of one core.
 const CRAWL_ITEMS_PER_S: u64 = 200_000;
 
-/// The crawler thread, which ends when this is dropped.
-#[derive(Debug)]
-pub(crate) struct CrawlerThread {
-    /// The thread ends when this sender is dropped.
-    stop: Option<Sender<()>>,
-    thread: Option<JoinHandle<()>>,
-}
-
 /// Rounds per second. Many short rounds disturb requests less than a long one.
 const ROUNDS_PER_S: u32 = TICKS_PER_S as u32;
 
 /// Rounds between two searches for large values.
 const ROUNDS_PER_SEARCH: u32 = 10 * ROUNDS_PER_S;
 
-impl CrawlerThread {
-    pub(crate) fn start(node: &NodeParts) -> io::Result<Self> {
-        let (stop, stop_signal) = mpsc::channel();
-        let crawler = Crawler {
-            forecaster: Forecaster::new(node),
-            has_logged_eviction: false,
-            disk_fault: None,
-            rounds: 0,
-            idle_second: None,
-            store: Arc::clone(&node.replication.store),
-            clock: Arc::clone(&node.replication.clock),
-            flushes: Arc::clone(&node.replication.flushes),
-            peers: Arc::clone(&node.replication.peers),
-            watch: Arc::clone(&node.replication.telemetry.watch),
-            delays: Arc::clone(&node.replication.telemetry.delays),
-            statistics: Arc::clone(&node.statistics),
-        };
-        let thread = thread::Builder::new()
-            .name("crawler".to_owned())
-            .spawn(move || crawler.run(&stop_signal))?;
-        Ok(Self { stop: Some(stop), thread: Some(thread) })
-    }
+pub(crate) fn start(node: &NodeParts) -> io::Result<BackgroundThread> {
+    let crawler = Crawler {
+        forecaster: Forecaster::new(node),
+        has_logged_eviction: false,
+        disk_fault: None,
+        rounds: 0,
+        idle_second: None,
+        store: Arc::clone(&node.replication.store),
+        clock: Arc::clone(&node.replication.clock),
+        flushes: Arc::clone(&node.replication.flushes),
+        peers: Arc::clone(&node.replication.peers),
+        watch: Arc::clone(&node.replication.telemetry.watch),
+        delays: Arc::clone(&node.replication.telemetry.delays),
+        statistics: Arc::clone(&node.statistics),
+    };
+    BackgroundThread::spawn("crawler", move |stop_signal| crawler.run(stop_signal))
 }
 
 struct Crawler {
@@ -163,14 +150,4 @@ fn remove_expired(store: &Store, now: Timestamp) -> bool {
         thread::yield_now();
     }
     true
-}
-
-impl Drop for CrawlerThread {
-    fn drop(&mut self) {
-        self.stop = None;
-        if let Some(thread) = self.thread.take() {
-            // The outcome of the thread does not matter.
-            let _ = thread.join();
-        }
-    }
 }

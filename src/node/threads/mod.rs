@@ -1,5 +1,6 @@
 //! The threads of a node: their event loops, timers and sockets.
 
+pub(crate) mod background;
 pub(crate) mod control;
 pub(crate) mod crawler;
 mod lane;

@@ -292,17 +292,17 @@ impl ItemHead<'_> {
 
 /// Reads the next item of a chunk, and advances `rest` behind it. None if the bytes are invalid.
 pub(super) fn item<'a>(rest: &mut &'a [u8]) -> Option<Item<'a>> {
-    let [item_flags, key_len] = *split(rest, 2)?.first_chunk()?;
+    let [item_flags, key_len] = *rest.split_off(..2)?.first_chunk()?;
     let value_len = u32(rest)? as usize;
     let version = version(u64(rest)?)?;
     let expiry = Expiry::from_word(u32(rest)?);
     let flags = u32(rest)?;
     let cas = u64(rest)?;
     let age_ms = u32(rest)?;
-    let key = Key::new(split(rest, usize::from(key_len))?).ok()?;
+    let key = Key::new(rest.split_off(..usize::from(key_len))?).ok()?;
     let position = if item_flags & ON_FLASH == 0 { None } else { Some(flash_position(rest)?) };
     let extent = position.map(|position| Extent { position, len: value_len });
-    let value = split(rest, if extent.is_some() { 0 } else { value_len })?;
+    let value = rest.split_off(..if extent.is_some() { 0 } else { value_len })?;
     let is_tombstone = item_flags & TOMBSTONE != 0;
     if item_flags & !ITEM_FLAGS != 0 || is_tombstone && value_len > 0 {
         return None;
@@ -340,18 +340,12 @@ fn version(word: u64) -> Option<Version> {
     Some(Version(word)).filter(|version| version.unix_ms() <= VERSION_UNIX_MS_MAX)
 }
 
-fn split<'a>(rest: &mut &'a [u8], bytes: usize) -> Option<&'a [u8]> {
-    let (first, behind) = rest.split_at_checked(bytes)?;
-    *rest = behind;
-    Some(first)
-}
-
 fn u32(rest: &mut &[u8]) -> Option<u32> {
-    split(rest, 4)?.try_into().ok().map(u32::from_le_bytes)
+    rest.split_off(..4)?.try_into().ok().map(u32::from_le_bytes)
 }
 
 fn u64(rest: &mut &[u8]) -> Option<u64> {
-    split(rest, 8)?.try_into().ok().map(u64::from_le_bytes)
+    rest.split_off(..8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

@@ -110,7 +110,16 @@ impl ConsumedFile {
     /// # Errors
     /// If the file would be read again.
     pub(crate) fn discard(self) -> io::Result<WarmRestart> {
-        discard(&self.warm.path, self.disposal, &self.warm.draft)?;
+        let WarmRestart { path, draft, .. } = &self.warm;
+        let result = match self.disposal {
+            Disposal::Remove => fs::remove_file(path),
+            Disposal::Rename => fs::rename(path, with_suffix(path, REFUSED)),
+        };
+        match result {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => {}
+            Err(why) => return Err(with_path(path, "cannot remove the old file", &why)),
+            Ok(()) => draft.sync_folder()?,
+        }
         Ok(self.warm)
     }
 }
@@ -170,23 +179,19 @@ impl WarmRestart {
         let wanted = Requirements { origin, joins, seed: layout.seed, flash_seal, now };
         let draft = DraftFile::open(&path)?;
         let started = Instant::now();
-        let mut store = empty();
+        let mut loaded = LoadedMemory::without_file(empty());
         let shown = path.display();
-        let mut cluster = SavedClusterState::default();
-        let mut outbox = None;
-        let mut removals = Vec::new();
-        let outcome = match open(&path) {
-            Ok(None) => Ok(format!("warm file {shown} does not exist: the node starts empty")),
-            Ok(Some((content, bytes))) => {
-                read::read(content, bytes, &wanted, &store).map(|mut read_in| {
-                    outbox = read_in.outbox.take();
-                    cluster = std::mem::take(&mut read_in.cluster);
-                    removals = std::mem::take(&mut read_in.removals);
-                    read_summary(&path, &read_in, started.elapsed())
-                })
-            }
-            Err(why) => Err(why),
-        };
+        let outcome = open(&path).and_then(|found| {
+            let Some((content, bytes)) = found else {
+                return Ok(format!("warm file {shown} does not exist: the node starts empty"));
+            };
+            let read_in = read::read(content, bytes, &wanted, &loaded.store)?;
+            let summary = read_summary(&path, &read_in, started.elapsed());
+            loaded.outbox = read_in.outbox;
+            loaded.cluster = read_in.cluster;
+            loaded.removals = read_in.removals;
+            Ok(summary)
+        });
         let is_refused = outcome.is_err();
         let (summary, disposal) = match outcome {
             Ok(summary) => (summary, Some(Disposal::Remove)),
@@ -196,7 +201,7 @@ impl WarmRestart {
             }
             Err(why) => {
                 // The store may contain items from before the error, so it is discarded.
-                store = empty();
+                loaded.store = empty();
                 let renamed = with_suffix(&path, REFUSED);
                 let end = format!("the node starts empty, and renames it to {}", renamed.display());
                 (format!("warm file {shown} refused: {why}; {end}"), Some(Disposal::Rename))
@@ -204,7 +209,7 @@ impl WarmRestart {
         };
         let read =
             disposal.map(|disposal| ConsumedFile { warm: Self { path, origin, draft }, disposal });
-        Ok(LoadedMemory { store, outbox, cluster, removals, read, summary, is_refused })
+        Ok(LoadedMemory { read, summary, is_refused, ..loaded })
     }
 
     /// Writes the memory, which must not change any more. Returns what to log about it.
@@ -237,11 +242,7 @@ impl WarmRestart {
         let keeps = |slot| keeps_all || kept.contains(slot);
         let Self { path, draft, .. } = self;
         let written = write::write(contents, &header, now, wall, keeps, is_cut_short, draft.file());
-        let kept = written.and_then(|written| {
-            draft.keep_as(&path)?;
-            Ok(written)
-        });
-        match kept {
+        match written.and_then(|written| draft.keep_as(&path).map(|()| written)) {
             Ok(written) => Ok(format!(
                 "warm file {shown} written: {} items, {} bytes, {} ms",
                 written.items,
@@ -271,18 +272,6 @@ const REFUSED: &str = "refused";
 enum Disposal {
     Remove,
     Rename,
-}
-
-fn discard(path: &Path, disposal: Disposal, draft: &DraftFile) -> io::Result<()> {
-    let result = match disposal {
-        Disposal::Remove => fs::remove_file(path),
-        Disposal::Rename => fs::rename(path, with_suffix(path, REFUSED)),
-    };
-    match result {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(why) => Err(with_path(path, "cannot remove the old file", &why)),
-        Ok(()) => draft.sync_folder(),
-    }
 }
 
 /// Opens the file, and returns it with its length. None if there is no file.

@@ -155,20 +155,16 @@ impl<'a, R: Read> Reading<'a, R> {
         wanted: &'a Requirements,
         store: &'a Store,
     ) -> Self {
-        let body = Vec::new();
-        let read_in = ReadIn::default();
-        let seeds = ChecksumSeeds::of(header);
-        let written = header.written;
         Self {
             from,
             remaining,
-            seeds,
-            written,
-            body,
+            seeds: ChecksumSeeds::of(header),
+            written: header.written,
+            body: Vec::new(),
             wanted,
             store,
             flash: None,
-            read_in,
+            read_in: ReadIn::default(),
             ring: Vec::new(),
             epochs: Vec::new(),
             outbox: Vec::new(),

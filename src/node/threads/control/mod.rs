@@ -75,10 +75,13 @@ pub(crate) struct ControlThread {
     /// Starts the search for other nodes. None once it has begun.
     search_tx: Option<mpsc::Sender<()>>,
     stop: Arc<Notify>,
-    name: String,
-    address: SocketAddr,
-    neighbour: Option<SocketAddr>,
-    grace: Duration,
+    pub(crate) name: String,
+    /// The gossip address of this node.
+    pub(crate) address: SocketAddr,
+    /// Another node on this machine that this one could join, but was not told to.
+    pub(crate) neighbour: Option<SocketAddr>,
+    /// How long a member that is down keeps its keys.
+    pub(crate) grace: Duration,
 }
 
 /// One receiver for each worker, in worker order. It yields the lane that the worker serves beside
@@ -168,25 +171,6 @@ impl ControlThread {
     pub(crate) fn start_search(&mut self) {
         // If the thread has ended, it has already reported why.
         let _ = self.search_tx.take().map(|search_tx| search_tx.send(()));
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// The gossip address of this node.
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// How long a member that is down keeps its keys.
-    pub(crate) fn grace(&self) -> Duration {
-        self.grace
-    }
-
-    /// Another node on this machine that this one could join, but was not told to.
-    pub(crate) fn neighbour(&self) -> Option<SocketAddr> {
-        self.neighbour
     }
 }
 
@@ -716,7 +700,7 @@ fn controller_config(
         grace: config.grace,
         seeds: seed_search.expected(&SeedsFound::default()),
         bootstrap_wait_all_met: seed_search.wait_all_met,
-        bootstrap_wait_most_met: seed_search.wait_most_met,
+        bootstrap_wait_most_met: seeds::JOIN_TIMEOUT,
         rediscovery_period: config.gossip.search_alone_period,
         detection_time: config.gossip.detection_time(),
         failover: if config.spans_regions() { FailoverMode::Gossip } else { FailoverMode::Fencing },

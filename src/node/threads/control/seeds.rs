@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-/// Seconds that nodes wait for their remaining seeds before they bootstrap a cluster, once they
+/// How long nodes wait for their remaining seeds before they bootstrap a cluster, once they
 /// have reached most of them. A slow seed may know of a cluster.
-const JOIN_TIMEOUT_S: u64 = 10;
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shortest and longest pause in seconds between two log lines that say why a node cannot join.
 const JOIN_LOG_S: std::ops::RangeInclusive<u64> = 5..=60;
@@ -48,8 +48,6 @@ pub(crate) struct SeedSearch {
     pub(crate) is_over: bool,
     /// How long to look if all seeds were met, or there are none.
     pub(crate) wait_all_met: Duration,
-    /// How long to look if most seeds were met.
-    pub(crate) wait_most_met: Duration,
     next_log_at: Duration,
     log_interval: Duration,
     /// The causes that were last logged.
@@ -80,7 +78,6 @@ impl SeedSearch {
             seeds,
             is_over: false,
             wait_all_met,
-            wait_most_met: Duration::from_secs(JOIN_TIMEOUT_S),
             next_log_at: FIRST_LOG_AT,
             log_interval: Duration::from_secs(*JOIN_LOG_S.start()),
             logged_causes: Vec::new(),
@@ -133,13 +130,9 @@ impl SeedSearch {
         {
             return vec![format!("the process at {by} is still using this node's ID").into()];
         }
-        self.silent.send_if_modified(|silent| {
-            let is_news = silent != unmet;
-            if is_news {
-                *silent = unmet.to_vec();
-            }
-            is_news
-        });
+        if *self.silent.borrow() != unmet {
+            self.silent.send_replace(unmet.to_vec());
+        }
         let services = self.services.borrow();
         let cause = |seed: &SocketAddr| {
             let rejected = self.rejected.get(seed);
@@ -231,7 +224,6 @@ mod tests {
             seeds: vec![Seed::At(at(7)), Seed::Named("cache:8".into())],
             is_over: false,
             wait_all_met: s(2),
-            wait_most_met: s(10),
             next_log_at: FIRST_LOG_AT,
             log_interval: s(5),
             logged_causes: Vec::new(),

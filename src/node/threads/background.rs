@@ -1,0 +1,35 @@
+//! A thread that works at intervals for as long as its handle exists.
+
+use std::io;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, JoinHandle};
+
+/// Dropping it tells the thread to stop, and waits for that.
+#[derive(Debug)]
+pub struct BackgroundThread {
+    stop: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl BackgroundThread {
+    /// `run` has to return once its receiver is disconnected.
+    pub(super) fn spawn(
+        name: &str,
+        run: impl FnOnce(&Receiver<()>) + Send + 'static,
+    ) -> io::Result<Self> {
+        let (stop, stop_signal) = mpsc::channel();
+        let thread =
+            thread::Builder::new().name(name.to_owned()).spawn(move || run(&stop_signal))?;
+        Ok(Self { stop: Some(stop), thread: Some(thread) })
+    }
+}
+
+impl Drop for BackgroundThread {
+    fn drop(&mut self) {
+        self.stop = None;
+        if let Some(thread) = self.thread.take() {
+            // A panic of such a thread is no failure of the node.
+            let _ = thread.join();
+        }
+    }
+}
