@@ -15,7 +15,7 @@ use ringcached_sync::Published;
 use std::sync::{Arc, Mutex};
 
 /// The parts that exist before the controller does, and after it has ended. This list is for wiring
-/// only: a constructor takes what it uses from it, and no part keeps the list.
+/// only: a constructor takes what it uses from it, and only `node` keeps the list.
 #[expect(missing_docs, reason = "the type of each part says what it is")]
 pub struct ControlParts {
     pub configuration: Arc<NodeConfiguration>,

@@ -5,7 +5,6 @@ use crate::settings::Settings;
 use crate::shutdown::Shutdown;
 use crate::statistics::Statistics;
 use crate::statistics::connections::ConnectionLines;
-use crate::threads::link_log::LinkLog;
 use ringcached_access::{RateLimits, Rights};
 use ringcached_cluster::NodeInfo;
 use ringcached_connections::Budget;
@@ -63,20 +62,19 @@ impl Default for NodeHost {
     }
 }
 
-/// The parts of a node. This list is for wiring only: the server and its threads hand each part what
-/// it uses from it, and no part keeps the list.
+/// The parts of a node. The threads that run them keep this list, and so does the interface for
+/// operators. No part of another crate does: each is handed what it uses.
 pub struct NodeParts {
     /// The items and their copies.
     pub replication: Arc<ReplicationParts>,
     /// What the controller shares with other threads.
-    pub control: ControlParts,
+    pub control: Arc<ControlParts>,
     pub(crate) front_end: FrontEnd,
     pub(crate) settings: Arc<Settings>,
     pub(crate) statistics: Arc<Statistics>,
     pub(crate) verbosity: Arc<Verbosity>,
     pub(crate) rates: Arc<RateLimits>,
     pub(crate) refusals: Arc<RefusalLog>,
-    pub(crate) link_log: LinkLog,
     pub(crate) shutdown: Arc<Shutdown>,
     pub(crate) is_joinable: bool,
 }
@@ -100,7 +98,9 @@ impl NodeParts {
         let telemetry = TelemetryParts::new(config.threads, telemetry);
         let replication =
             ReplicationParts::new(config, store, view, clock, telemetry, Arc::clone(&host.buffers));
-        let control = ControlParts::new(&replication, settings.cluster_options().settings());
+        let replication = Arc::new(replication);
+        let control =
+            Arc::new(ControlParts::new(&replication, settings.cluster_options().settings()));
 
         let settings = Arc::new(settings);
         let verbosity = Arc::new(Verbosity::new(settings.verbosity, host.log.clone()));
@@ -131,10 +131,9 @@ impl NodeParts {
                 &replication,
                 Arc::new(commands),
             ),
-            link_log: LinkLog::new(&replication.overviews, &refusals),
             shutdown: Arc::clone(&host.shutdown),
             is_joinable: host.is_joinable,
-            replication: Arc::new(replication),
+            replication,
             control,
             settings,
             statistics,

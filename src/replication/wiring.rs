@@ -50,7 +50,7 @@ pub struct ReplicationConfig {
 }
 
 /// The parts that outlive any one thread. This list is for wiring only: a constructor takes what it
-/// uses from it, and no part keeps the list.
+/// uses from it, and only `node` keeps the list.
 #[expect(missing_docs, reason = "the type of each part says what it is")]
 pub struct ReplicationParts {
     pub config: ReplicationConfig,

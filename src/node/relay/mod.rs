@@ -4,14 +4,10 @@
 pub(crate) mod reporter;
 mod sender;
 
-use crate::shutdown::Shutdown;
 use crate::wiring::NodeParts;
 use reporter::OutboxReporter;
 use ringcached_remotes::{Remotes, RemotesConfig};
-use ringcached_replication::ClusterClock;
 use ringcached_sync::Locked;
-use sender::SenderHandles;
-use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
@@ -30,26 +26,16 @@ const REPORT_PERIOD: Duration = Duration::from_millis(500);
 const LAST_DELIVERY: Duration = Duration::from_secs(1);
 
 /// Passes the changes of a node on to its remotes.
+#[derive(Debug)]
 pub struct Relay {
-    reporter: OutboxReporter,
-    for_senders: SenderHandles,
-    remotes: Arc<Remotes>,
-    cluster_clock: ClusterClock,
-    shutdown: Arc<Shutdown>,
+    node: Arc<NodeParts>,
     /// The thread learns of new targets by this sender, and ends when it is dropped.
     thread: Mutex<Option<(watch::Sender<()>, JoinHandle<()>)>>,
 }
 
 impl Relay {
-    pub(crate) fn new(node: &NodeParts) -> Self {
-        Self {
-            remotes: Arc::clone(&node.replication.remotes),
-            cluster_clock: node.replication.cluster_clock.clone(),
-            shutdown: Arc::clone(&node.shutdown),
-            reporter: OutboxReporter::new(node),
-            for_senders: SenderHandles::new(&node.replication),
-            thread: Mutex::default(),
-        }
+    pub(crate) fn new(node: &Arc<NodeParts>) -> Self {
+        Self { node: Arc::clone(node), thread: Mutex::default() }
     }
 
     /// Replaces the remotes. Those that stay keep their backlog, and connect again.
@@ -62,7 +48,8 @@ impl Relay {
             *thread = Some(self.start()?);
         }
         if let Some((changes, _)) = &*thread {
-            self.remotes.configure(config, self.cluster_clock.now());
+            let parts = &self.node.replication;
+            parts.remotes.configure(config, parts.cluster_clock.now());
             changes.send_replace(());
         }
         Ok(())
@@ -71,16 +58,10 @@ impl Relay {
     fn start(&self) -> io::Result<(watch::Sender<()>, JoinHandle<()>)> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (changes, receiver) = watch::channel(());
-        let shutdown = Arc::clone(&self.shutdown);
-        let relay = RelayLoop {
-            remotes: Arc::clone(&self.remotes),
-            for_senders: self.for_senders.clone(),
-            reporter: self.reporter.clone(),
-            senders: JoinSet::new(),
-        };
+        let node = Arc::clone(&self.node);
         let thread = thread::Builder::new().name("relay".to_owned()).spawn(move || {
-            let _guard = shutdown.on_panic();
-            LocalSet::new().block_on(&runtime, relay.run(receiver));
+            let _guard = node.shutdown.on_panic();
+            LocalSet::new().block_on(&runtime, run(&node, receiver));
             // A name that is being resolved must not hold up the node's end.
             runtime.shutdown_background();
         })?;
@@ -97,55 +78,40 @@ impl Relay {
     }
 }
 
-struct RelayLoop {
-    remotes: Arc<Remotes>,
-    for_senders: SenderHandles,
-    reporter: OutboxReporter,
-    senders: JoinSet<()>,
-}
-
-impl RelayLoop {
-    async fn run(mut self, mut changed: watch::Receiver<()>) {
-        loop {
-            tokio::select! {
-                change = changed.changed() => match change {
-                    Ok(()) => self.restart_senders(),
-                    Err(_) => return self.close().await,
-                },
-                Some(ended) = self.senders.join_next() => ended.expect("a sender has panicked"),
-                () = self.remotes.report_due() => {}
-                () = self.remotes.keep_collecting() => {}
-                () = sleep(REPORT_PERIOD), if !self.senders.is_empty() => {}
+async fn run(node: &NodeParts, mut changed: watch::Receiver<()>) {
+    let remotes = &node.replication.remotes;
+    let reporter = OutboxReporter::new(node);
+    let mut senders = JoinSet::new();
+    loop {
+        tokio::select! {
+            change = changed.changed() => {
+                if change.is_err() {
+                    return await_delivery(remotes).await;
+                }
+                senders = JoinSet::new();
+                for target in remotes.targets() {
+                    senders.spawn_local(sender::deliver(Arc::clone(&node.replication), target));
+                }
             }
-            self.reporter.tick();
+            Some(ended) = senders.join_next() => ended.expect("a sender has panicked"),
+            () = remotes.report_due() => {}
+            () = remotes.keep_collecting() => {}
+            () = sleep(REPORT_PERIOD), if !senders.is_empty() => {}
         }
-    }
-
-    fn restart_senders(&mut self) {
-        self.senders = JoinSet::new();
-        for target in self.remotes.targets() {
-            self.senders.spawn_local(sender::deliver(self.for_senders.clone(), target));
-        }
-    }
-
-    async fn close(self) {
-        let remotes = &self.remotes;
-        let delivered = async {
-            while !remotes.is_delivered() {
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        if timeout(LAST_DELIVERY, delivered).await.is_err() {
-            warn!(
-                "stopping with invalidations that were not delivered, and that no other node took over; \
-                 only --warm-file keeps them"
-            );
-        }
+        reporter.tick();
     }
 }
 
-impl fmt::Debug for Relay {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Relay").finish_non_exhaustive()
+async fn await_delivery(remotes: &Remotes) {
+    let delivered = async {
+        while !remotes.is_delivered() {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    if timeout(LAST_DELIVERY, delivered).await.is_err() {
+        warn!(
+            "stopping with invalidations that were not delivered, and that no other node took over; \
+             only --warm-file keeps them"
+        );
     }
 }

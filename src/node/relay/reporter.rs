@@ -1,28 +1,17 @@
 //! Keeps the outbox informed of the cluster, and the cluster of the outbox. It talks to no remote.
 
 use crate::wiring::NodeParts;
-use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::NodeState;
-use ringcached_remotes::{ClusterFacts, OutboxEvent, RemoteTarget, Remotes, StaleReason};
-use ringcached_replication::{Authority, ClusterClock, Flushes, SharedView};
+use ringcached_remotes::{ClusterFacts, OutboxEvent, RemoteTarget, StaleReason};
+use ringcached_replication::ReplicationParts;
 use ringcached_ring::NodeId;
-use ringcached_telemetry::Clock;
 use ringcached_wire::{Message, OutboxReport};
 use std::sync::Arc;
 use tracing::warn;
 
 /// The periodic work of the relay thread.
-#[derive(Clone)]
 pub struct OutboxReporter {
-    me: NodeId,
-    view: SharedView,
-    authority: Arc<Authority>,
-    overviews: Arc<OverviewCell>,
-    peers: Arc<Peers>,
-    remotes: Arc<Remotes>,
-    flushes: Arc<Flushes>,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
+    parts: Arc<ReplicationParts>,
     is_joinable: bool,
 }
 
@@ -30,25 +19,13 @@ impl OutboxReporter {
     /// Creates the reporter of a node.
     #[must_use]
     pub fn new(node: &NodeParts) -> Self {
-        let parts = &node.replication;
-        Self {
-            me: parts.me,
-            view: parts.view.clone(),
-            authority: Arc::clone(&parts.authority),
-            overviews: Arc::clone(&parts.overviews),
-            peers: Arc::clone(&parts.peers),
-            remotes: Arc::clone(&parts.remotes),
-            flushes: Arc::clone(&parts.flushes),
-            clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
-            is_joinable: node.is_joinable,
-        }
+        Self { parts: Arc::clone(&node.replication), is_joinable: node.is_joinable }
     }
 
     /// Does what is due, and reports to the other nodes.
     pub fn tick(&self) {
-        let remotes = &self.remotes;
-        let now = self.cluster_clock.now();
+        let remotes = &self.parts.remotes;
+        let now = self.parts.cluster_clock.now();
         for event in remotes.tick(self.cluster_facts(), now) {
             match event {
                 OutboxEvent::DropStale(region, reason) => self.drop_stale(&region, reason),
@@ -56,7 +33,7 @@ impl OutboxReporter {
                     "invalidations for {} may have been lost with node {} and its replicas, so the keys \
                      there will be dropped",
                     target.remote().name,
-                    self.overviews.last().name(node)
+                    self.parts.overviews.last().name(node)
                 ),
             }
         }
@@ -64,24 +41,20 @@ impl OutboxReporter {
     }
 
     fn cluster_facts(&self) -> ClusterFacts {
+        let overview = self.parts.overviews.last();
         // Until its controller runs, a node that is going to join has a view of itself alone.
         let has_joined = !self.is_joinable
-            || self
-                .overviews
-                .last()
-                .info
-                .as_ref()
-                .is_some_and(|info| info.state != NodeState::Joining);
-        let view = self.view.load();
+            || overview.info.as_ref().is_some_and(|info| info.state != NodeState::Joining);
+        let view = self.parts.view.load();
         let mut owners: Vec<NodeId> =
             view.roster().on_read_ring().map(|index| view.node(index)).collect();
-        owners.retain(|&node| node != self.me);
+        owners.retain(|&node| node != self.parts.me);
         let mut executing = view.nodes().to_vec();
-        executing.retain(|&node| node != self.me && view.executes(node));
+        executing.retain(|&node| node != self.parts.me && view.executes(node));
         let is_in_touch = has_joined
-            && self.authority.is_up_to_date(&view, self.clock.now())
-            && !self.authority.leases().is_in_minority();
-        let is_first = executing.iter().all(|&node| self.me < node);
+            && self.parts.authority.is_up_to_date(&view, self.parts.clock.now())
+            && !self.parts.authority.leases().is_in_minority();
+        let is_first = executing.iter().all(|&node| self.parts.me < node);
         ClusterFacts { owners, executing, copies: view.copies_per_key(), is_in_touch, is_first }
     }
 
@@ -99,15 +72,16 @@ impl OutboxReporter {
                 format!("all nodes of {name} have restarted, and may have lost invalidations")
             }
         };
-        let line = self.flushes.report_remote_drop(region.prefixes(), &reason);
+        let flushes = &self.parts.flushes;
+        let line = flushes.report_remote_drop(region.prefixes(), &reason);
         warn!("{line}");
-        self.flushes.announce(&self.flushes.for_remote(region.prefixes(), self.clock.now()));
+        flushes.announce(&flushes.for_remote(region.prefixes(), self.parts.clock.now()));
     }
 
     fn tell_others(&self, report: OutboxReport) {
         let message = Message::OutboxReport(report);
-        for peer in self.peers.all() {
-            self.peers.tell(peer.node, &message);
+        for peer in self.parts.peers.all() {
+            self.parts.peers.tell(peer.node, &message);
         }
     }
 }

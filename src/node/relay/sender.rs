@@ -4,14 +4,11 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesOrdered;
 use futures_util::{FutureExt, StreamExt};
 use ringcached_access::KeyPrefixes;
-use ringcached_calls::OverviewCell;
 use ringcached_client::internal::{KeyDump, RemoteServer, ServerSoftware};
 use ringcached_client::{ClientError, ErrorReplyKind};
 use ringcached_protocol::item::UriEncoded;
-use ringcached_remotes::{Invalidation, LookupSource, RemoteTarget, Remotes};
-use ringcached_replication::{ClusterClock, Repairs, ReplicationParts};
-use ringcached_ring::NodeId;
-use ringcached_telemetry::Clock;
+use ringcached_remotes::{Invalidation, LookupSource, RemoteTarget};
+use ringcached_replication::ReplicationParts;
 use ringcached_wire::KeyChange;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,40 +37,16 @@ const BATCH_KEYS_MAX: usize = 256;
 /// Enough to keep sending through the round trip to another continent.
 const BATCHES_IN_FLIGHT_MAX: usize = 64;
 
-/// What a sender reads, and where it reports what it has dropped.
-#[derive(Clone)]
-pub(super) struct SenderHandles {
-    me: NodeId,
-    remotes: Arc<Remotes>,
-    overviews: Arc<OverviewCell>,
-    repairs: Arc<Repairs>,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
-}
-
-impl SenderHandles {
-    pub(super) fn new(parts: &ReplicationParts) -> Self {
-        Self {
-            me: parts.me,
-            remotes: Arc::clone(&parts.remotes),
-            overviews: Arc::clone(&parts.overviews),
-            repairs: Arc::clone(&parts.repairs),
-            clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
-        }
-    }
-}
-
 /// Runs until it is dropped.
-pub(super) async fn deliver(handles: SenderHandles, target: RemoteTarget) {
+pub(super) async fn deliver(parts: Arc<ReplicationParts>, target: RemoteTarget) {
     let mut pause = RETRY_PAUSE_MIN;
     // The nodes of a cluster begin with different servers of a region.
-    let first = handles.me.0 as usize % target.servers().len().max(1);
+    let first = parts.me.0 as usize % target.servers().len().max(1);
     for address in target.servers().iter().cycle().skip(first) {
         let began = Instant::now();
-        let Err(why) = RemoteConnection::run(&handles, &target, address).await;
+        let Err(why) = RemoteConnection::run(&parts, &target, address).await;
         let error = format!("{address} {why}");
-        if handles.remotes.set_error(target.id(), Some(error.clone())).is_none() {
+        if parts.remotes.set_error(target.id(), Some(error.clone())).is_none() {
             let name = &target.remote().name;
             warn!(
                 "cannot pass invalidations on to {name}: {error}. They are queued until it is back"
@@ -90,7 +63,7 @@ pub(super) async fn deliver(handles: SenderHandles, target: RemoteTarget) {
 
 /// A connection to a server that has answered the greeting.
 struct RemoteConnection<'a> {
-    handles: &'a SenderHandles,
+    parts: &'a ReplicationParts,
     target: &'a RemoteTarget,
     server: Arc<RemoteServer>,
     software: ServerSoftware,
@@ -121,13 +94,13 @@ enum RemoteError {
 
 impl<'a> RemoteConnection<'a> {
     async fn run(
-        handles: &'a SenderHandles,
+        parts: &'a ReplicationParts,
         target: &'a RemoteTarget,
         address: &'a str,
     ) -> Result<!, RemoteError> {
         let access = target.remote().access.clone().timeout(TIMEOUT);
         let server = Arc::new(RemoteServer::open(&access, address).await?);
-        let software = match server.command(&hello(handles, target)).await {
+        let software = match server.command(&hello(parts, target)).await {
             Ok(_) => ServerSoftware::Ringcached,
             Err(ClientError::Refused(reply)) if reply.line() == "ERROR" => {
                 ServerSoftware::Memcached
@@ -141,11 +114,11 @@ impl<'a> RemoteConnection<'a> {
             }
         }
         let dump_turn = Semaphore::new(1);
-        Self { handles, target, server, software, address, dump_turn }.send_for_ever().await?
+        Self { parts, target, server, software, address, dump_turn }.send_for_ever().await?
     }
 
     async fn send_for_ever(&self) -> Result<!, ClientError> {
-        let remotes = &self.handles.remotes;
+        let remotes = &self.parts.remotes;
         let id = self.target.id();
         let source = |timeout| Arc::new(LookupSource::new(id, Arc::clone(&self.server), timeout));
         let source = self.target.read_through().map(source);
@@ -197,7 +170,7 @@ impl<'a> RemoteConnection<'a> {
     }
 
     fn clear_error(&self) {
-        if self.handles.remotes.set_error(self.target.id(), None).is_some() {
+        if self.parts.remotes.set_error(self.target.id(), None).is_some() {
             let name = &self.target.remote().name;
             let server =
                 self.target.fleet_server().map_or_default(|server| format!(" at {server}"));
@@ -241,11 +214,11 @@ impl<'a> RemoteConnection<'a> {
             format!("their copies in {name} were outdated by a flush or by lost invalidations");
         let Some(items) = items else {
             warn!("dropped all items at {}, because {reason}", self.address);
-            return self.handles.repairs.drops.add_estimate(0, &reason, self.handles.clock.now());
+            return self.parts.repairs.drops.add_estimate(0, &reason, self.parts.clock.now());
         };
         warn!("dropped {items} items at {}, because {reason}", self.address);
-        self.handles.repairs.purges.count_for_remote(items);
-        self.handles.repairs.drops.add(items, &reason, self.handles.clock.now());
+        self.parts.repairs.purges.count_for_remote(items);
+        self.parts.repairs.drops.add(items, &reason, self.parts.clock.now());
     }
 
     async fn delete(&self, mut keys: Vec<&[u8]>) -> Result<(), ClientError> {
@@ -315,20 +288,20 @@ impl<'a> RemoteConnection<'a> {
         let sent = Instant::now();
         let command = match self.software {
             ServerSoftware::Memcached => "mn".to_owned(),
-            ServerSoftware::Ringcached => hello(self.handles, self.target),
+            ServerSoftware::Ringcached => hello(self.parts, self.target),
         };
         self.server.command(&command).await.map(|_| Answered::Heartbeat { sent })
     }
 }
 
 /// Says who this node is, and tells a region how far this cluster has got.
-fn hello(handles: &SenderHandles, target: &RemoteTarget) -> String {
+fn hello(parts: &ReplicationParts, target: &RemoteTarget) -> String {
     let hello = format!(
         "remote hello {} {}",
-        handles.me.0,
-        handles.overviews.generation(handles.clock.started())
+        parts.me.0,
+        parts.overviews.generation(parts.clock.started())
     );
-    match handles.remotes.heartbeat(target.id(), handles.cluster_clock.now()) {
+    match parts.remotes.heartbeat(target.id(), parts.cluster_clock.now()) {
         Some(heartbeat) if target.fleet_server().is_none() => format!("{hello} {heartbeat}"),
         _ => hello,
     }

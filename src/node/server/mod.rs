@@ -487,7 +487,7 @@ impl Running {
     #[must_use]
     pub fn panel(&self, draining: Option<DrainHandle>) -> NodeStatus {
         let grace = self.control.as_ref().map_or_default(|control| control.grace);
-        NodeStatus::new(&self.parts, self.stopper(), draining, grace)
+        NodeStatus { node: Arc::clone(&self.parts), stopper: self.stopper(), draining, grace }
     }
 
     /// The part of the node that talks to its remotes.

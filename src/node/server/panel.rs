@@ -1,29 +1,19 @@
 //! The interface of a node for operators, used by the admin server. It never blocks the threads
 //! that serve clients.
 
-use crate::statistics::{Statistics, metrics, node_report};
+use crate::statistics::{metrics, node_report};
 use crate::wiring::NodeParts;
-use ringcached_access::{RateLimits, RequestsPerS};
-use ringcached_calls::OverviewCell;
+use ringcached_access::RequestsPerS;
 use ringcached_cluster::{HeldSecrets, NodeInfo, NodeState, SecretId};
 use ringcached_connections::Stopper;
-use ringcached_control::{
-    ClusterOptions, Departures, DrainHandle, DrainOutcome, HandOverScope, NodeConfiguration,
-    RiskAssessor, StopRisk,
-};
-use ringcached_links::AddressBook;
+use ringcached_control::{ClusterOptions, DrainHandle, DrainOutcome, HandOverScope, StopRisk};
 use ringcached_namespace::Copies;
-use ringcached_replication::{
-    Authority, ClusterClock, MemoryLimit, Namespaces, Repairs, Transfers,
-};
-use ringcached_report::MemberReport;
-use ringcached_report::{ClusterReport, KeyReport, RingMap, TransferReport};
+use ringcached_replication::Transfers;
+use ringcached_report::{ClusterReport, KeyReport, MemberReport, RingMap, TransferReport};
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
 use ringcached_sync::Locked;
-use ringcached_telemetry::{Clock, Heartbeats, RequestStats, Threads, Verbosity};
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::info;
 
@@ -31,31 +21,11 @@ use tracing::info;
 /// transfers.
 #[derive(Clone)]
 pub struct NodeStatus {
-    me: NodeId,
-    is_joinable: bool,
-    threads: Threads,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
-    statistics: Arc<Statistics>,
-    heartbeats: Arc<Heartbeats>,
-    overviews: Arc<OverviewCell>,
-    authority: Arc<Authority>,
-    drain: DrainHandle,
-    risks: RiskAssessor,
-    addresses: AddressBook,
-    departures: Arc<Mutex<Departures>>,
-    repairs: Arc<Repairs>,
-    configuration: Arc<NodeConfiguration>,
-    namespaces: Arc<Namespaces>,
-    store: Arc<Store>,
-    memory: Arc<MemoryLimit>,
-    verbosity: Arc<Verbosity>,
-    rates: Arc<RateLimits>,
-    stats: Arc<RequestStats>,
-    stopper: Stopper,
-    draining: Option<DrainHandle>,
+    pub(super) node: Arc<NodeParts>,
+    pub(super) stopper: Stopper,
+    pub(super) draining: Option<DrainHandle>,
     /// How long a member that is down keeps its keys.
-    grace: Duration,
+    pub(super) grace: Duration,
 }
 
 /// Why a load balancer should send no clients to a node.
@@ -93,45 +63,10 @@ pub enum NoDrain {
 }
 
 impl NodeStatus {
-    pub(crate) fn new(
-        node: &NodeParts,
-        stopper: Stopper,
-        draining: Option<DrainHandle>,
-        grace: Duration,
-    ) -> Self {
-        let parts = &node.replication;
-        Self {
-            me: parts.me,
-            is_joinable: node.is_joinable,
-            threads: parts.threads,
-            clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
-            statistics: Arc::clone(&node.statistics),
-            heartbeats: Arc::clone(&parts.telemetry.heartbeats),
-            overviews: Arc::clone(&parts.overviews),
-            authority: Arc::clone(&parts.authority),
-            drain: node.control.drain.clone(),
-            risks: node.control.risks.clone(),
-            addresses: node.control.addresses.clone(),
-            departures: Arc::clone(&node.control.departures),
-            repairs: Arc::clone(&parts.repairs),
-            configuration: Arc::clone(&node.control.configuration),
-            namespaces: Arc::clone(&parts.namespaces),
-            store: Arc::clone(&parts.store),
-            memory: Arc::clone(&parts.memory),
-            verbosity: Arc::clone(&node.verbosity),
-            rates: Arc::clone(&node.rates),
-            stats: Arc::clone(&parts.telemetry.stats),
-            stopper,
-            draining,
-            grace,
-        }
-    }
-
     /// The node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
-        self.me
+        self.node.replication.me
     }
 
     /// The names of the threads that hang. It takes no lock, so it answers whatever they hold.
@@ -141,16 +76,17 @@ impl NodeStatus {
         if self.stopper.is_requested() {
             return Vec::new();
         }
+        let parts = &self.node.replication;
         let name = |thread| {
-            if thread == self.threads.control() {
+            if thread == parts.threads.control() {
                 "control".to_owned()
-            } else if thread == self.threads.transfer() {
+            } else if thread == parts.threads.transfer() {
                 "transfer".to_owned()
             } else {
                 format!("worker-{thread}")
             }
         };
-        self.heartbeats.hung(self.clock.now()).map(name).collect()
+        parts.telemetry.heartbeats.hung(parts.clock.now()).map(name).collect()
     }
 
     /// Why no clients should be sent to the node. Empty while it serves.
@@ -163,12 +99,12 @@ impl NodeStatus {
         if self.stopper.is_requested() {
             reasons.push(NotReady::Stopping);
         }
-        if !self.is_joinable {
+        if !self.node.is_joinable {
             return reasons;
         }
-        let overview = self.overviews.last();
+        let overview = self.node.replication.overviews.last();
         let state = overview.info.as_ref().map_or(NodeState::Joining, |info| info.state);
-        let asked_for = self.drain.requested_scope();
+        let asked_for = self.node.control.drain.requested_scope();
         if state == NodeState::Stopping || asked_for == Some(HandOverScope::Stop) {
             reasons = vec![NotReady::Stopping];
         }
@@ -183,7 +119,8 @@ impl NodeStatus {
             }
             // The node has stepped down, and has yet to announce that it joins.
             NodeState::Serving
-                if !self.authority.is_in_service() && !self.stopper.is_requested() =>
+                if !self.node.replication.authority.is_in_service()
+                    && !self.stopper.is_requested() =>
             {
                 reasons.push(NotReady::SteppingDown);
             }
@@ -195,19 +132,19 @@ impl NodeStatus {
     /// What would be lost if the node stopped now, without handing anything over.
     #[must_use]
     pub fn stop_risk(&self) -> StopRisk {
-        self.risks.stop_risk()
+        self.node.control.risks.stop_risk()
     }
 
     /// Whether a stop would split the cluster, because the other nodes only reach each other through this one.
     #[must_use]
     pub fn is_only_relay(&self) -> bool {
-        self.addresses.is_only_relay(Instant::now())
+        self.node.control.addresses.is_only_relay(Instant::now())
     }
 
     /// The names of the live nodes that this one could not talk to if it had these secrets.
     #[must_use]
     pub fn nodes_cut_off_by(&self, secrets: &HeldSecrets<SecretId>) -> Vec<String> {
-        let overview = self.overviews.last();
+        let overview = self.node.replication.overviews.last();
         let is_cut_off = |other: &&NodeInfo| {
             let can_talk =
                 secrets.understands(&other.secrets) && other.secrets.understands(secrets);
@@ -219,7 +156,7 @@ impl NodeStatus {
     /// One sentence for each namespace that does without copies, and so would lose items with this node.
     #[must_use]
     pub fn accepted_losses(&self) -> Vec<String> {
-        let (table, totals) = self.namespaces.totals(&self.store);
+        let (table, totals) = self.node.replication.namespaces.totals(&self.node.replication.store);
         let used = table.iter().filter(|(id, _)| totals[id.index()].stored.items > 0);
         let losses = used.filter_map(|(_, namespace)| {
             let copies = namespace.policy().copies;
@@ -239,79 +176,79 @@ impl NodeStatus {
 
     /// Takes a new configuration, which the cluster adopts once all members have it.
     pub fn configure(&self, options: ClusterOptions) {
-        self.configuration.configure(options);
+        self.node.control.configuration.configure(options);
     }
 
     /// The options of the cluster, whatever this node's configuration says.
     #[must_use]
     pub fn options_in_force(&self) -> ClusterOptions {
-        self.configuration.options_in_force()
+        self.node.control.configuration.options_in_force()
     }
 
     /// What this node's configuration would change in the cluster, one phrase each.
     #[must_use]
     pub fn pending_changes(&self) -> Vec<String> {
-        self.configuration.pending_changes()
+        self.node.control.configuration.pending_changes()
     }
 
     /// The memory limit in bytes, which clients may have changed.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.memory.limit_bytes()
+        self.node.replication.memory.limit_bytes()
     }
 
     /// The log level, which clients may have changed.
     #[must_use]
     pub fn verbosity(&self) -> u8 {
-        self.verbosity.level()
+        self.node.verbosity.level()
     }
 
     /// The lowest memory limit, in bytes.
     #[must_use]
     pub fn memory_min(&self) -> u64 {
-        self.store.memory_min()
+        self.node.replication.store.memory_min()
     }
 
     /// Changes the memory limit, in bytes.
     pub fn limit_memory(&self, bytes: u64) {
-        self.memory.limit(bytes);
+        self.node.replication.memory.limit(bytes);
     }
 
     /// Changes the rate limits, also for connected clients.
     pub fn set_rate_limits(&self, requests_per_s: RequestsPerS) {
-        self.rates.set(requests_per_s);
+        self.node.rates.set(requests_per_s);
     }
 
     /// Changes the log level, unless `RUST_LOG` decides.
     pub fn set_verbosity(&self, level: u8) {
-        self.verbosity.set(level);
+        self.node.verbosity.set(level);
     }
 
     /// Changes the time from which on a request is slow.
     pub fn set_slow_request_ms(&self, ms: u64) {
-        self.stats.slow_log.set_threshold(ms);
+        self.node.replication.telemetry.stats.slow_log.set_threshold(ms);
     }
 
     /// The cluster as this node sees it, with the reports of all members that answer within a second.
     pub async fn cluster_report(&self) -> ClusterReport {
-        self.statistics.cluster_report(self.grace).await
+        self.node.statistics.cluster_report(self.grace).await
     }
 
     /// Where a key lives, and what each of its owners has.
     pub async fn key_report(&self, key: &[u8]) -> KeyReport {
-        self.statistics.key_report(key).await
+        self.node.statistics.key_report(key).await
     }
 
     /// The owners of slots that are evenly spaced over the ring.
     #[must_use]
     pub fn ring_map(&self) -> RingMap {
-        self.statistics.ring_map()
+        self.node.statistics.ring_map()
     }
 
     /// The node's metrics, in Prometheus' text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        metrics::render(&self.statistics, self.clock.now())
+        metrics::render(&self.node.statistics, self.node.replication.clock.now())
     }
 
     /// Pauses slot transfers to other nodes, and logs who asked for it. Returns their state, or
@@ -341,13 +278,13 @@ impl NodeStatus {
     /// The state of slot transfers to other nodes. None without a cluster.
     #[must_use]
     pub fn transfers(&self) -> Option<&Transfers> {
-        self.is_joinable.then_some(&self.repairs.transfers)
+        self.node.is_joinable.then_some(&self.node.replication.repairs.transfers)
     }
 
     /// The running slot transfers to other nodes, with the names of both ends.
     #[must_use]
     pub fn transfer_reports(&self) -> Vec<TransferReport> {
-        node_report::transfers(&self.statistics)
+        node_report::transfers(&self.node.statistics)
     }
 
     /// Asks the node to hand over all its slots and then stop, and logs who asked for it.
@@ -358,7 +295,7 @@ impl NodeStatus {
     pub fn drain(&self, by: &dyn fmt::Display) -> Result<(), NoDrain> {
         let draining = self.draining.as_ref().ok_or(NoDrain::Disabled)?;
         if !draining.is_requested() {
-            if self.overviews.last().is_in_minority {
+            if self.node.replication.overviews.last().is_in_minority {
                 return Err(NoDrain::Minority);
             }
             info!("drain requested by {by}");
@@ -371,8 +308,9 @@ impl NodeStatus {
     /// Returns false if it is not down.
     #[must_use]
     pub fn dismiss(&self, member: &MemberReport, by: &dyn fmt::Display) -> bool {
-        let now_ms = self.cluster_clock.unix_ms();
-        let is_dismissed = member.is_down() && self.departures.locked().dismiss(member, now_ms);
+        let now_ms = self.node.replication.cluster_clock.unix_ms();
+        let is_dismissed =
+            member.is_down() && self.node.control.departures.locked().dismiss(member, now_ms);
         if is_dismissed {
             let name = member.display_name();
             info!(node = name, "node {name} was dismissed by {by}");

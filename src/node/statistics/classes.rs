@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn evictions_from_flash_are_left_out_as_in_memcached() {
         let parts = node_of(&[NodeId(0)], &Arc::new(AtomicU64::new(START_MS)));
-        let mut node = NodeSnapshot::take(&parts.statistics, parts.statistics.clock.now());
+        let mut node = NodeSnapshot::take(&parts.statistics, parts.statistics.parts.clock.now());
         node.store.items = 1;
         node.store.evicted = 5;
         node.store.flash.evicted = 3;

@@ -24,22 +24,23 @@ impl Statistics {
     /// The cluster as this node sees it, with the reports of all members that answer within a
     /// second.
     pub(crate) async fn cluster_report(&self, grace: Duration) -> ClusterReport {
-        let now = self.clock.now();
+        let now = self.parts.clock.now();
         let own = node_report::of_node(self, now);
         let mut report = if self.is_joinable {
             self.of_cluster(grace, own, now).await
         } else {
             self.of_single_node(own)
         };
-        let flushed_at = Timestamp::from_unix_ms(self.store.flushes().flush_floor(now).unix_ms());
-        report.proxies = self.requests.proxies.running(self.cluster_clock.now(), flushed_at);
+        let flushed_at =
+            Timestamp::from_unix_ms(self.parts.store.flushes().flush_floor(now).unix_ms());
+        report.proxies = self.requests.proxies.running(self.parts.cluster_clock.now(), flushed_at);
         report.diagnose(now.unix_ms());
         report
     }
 
     /// A node that cannot be part of a cluster.
     fn of_single_node(&self, own: NodeAnswer) -> ClusterReport {
-        let node_id = self.me.to_string();
+        let node_id = self.parts.me.to_string();
         let member = MemberReport {
             node_id: node_id.clone(),
             health: "alive".to_owned(),
@@ -63,26 +64,27 @@ impl Statistics {
     }
 
     async fn of_cluster(&self, grace: Duration, own: NodeAnswer, now: Timestamp) -> ClusterReport {
-        let overview = self.overviews.last();
+        let overview = self.parts.overviews.last();
+        let me = self.parts.me;
         let others =
-            overview.members.iter().filter(|&(node, member)| node != self.me && member.is_live());
+            overview.members.iter().filter(|&(node, member)| node != me && member.is_live());
         let others: Vec<NodeId> = others.map(|(node, _)| node).collect();
-        let answers = self.inspection.collect_reports(&others, now).await;
+        let answers = self.control.inspection.collect_reports(&others, now).await;
         let mut answers: BTreeMap<NodeId, Option<NodeAnswer>> =
             others.into_iter().zip(answers).collect();
-        answers.insert(self.me, Some(own));
+        answers.insert(me, Some(own));
         // A node that did not answer may have been declared down in the meantime.
-        let overview = self.overviews.last();
-        let mut reader = self.view.reader();
+        let overview = self.parts.overviews.last();
+        let mut reader = self.parts.view.reader();
         let view = reader.view();
         let mut members = known_members(self, &overview, view);
-        add_departures(&mut members, self, view, grace, self.cluster_clock.unix_ms());
+        add_departures(&mut members, self, view, grace, self.parts.cluster_clock.unix_ms());
         for departure in answers.values().flatten().flat_map(|answer| &answer.awaited) {
             add_awaited(&mut members, departure);
         }
-        let settings = self.configuration.settings_in_force();
+        let settings = self.control.configuration.settings_in_force();
         let slots = SlotSummary::of(view);
-        let clocks = self.peers.wall_clocks().ahead_ms(self.me);
+        let clocks = self.parts.peers.wall_clocks().ahead_ms(me);
         let mut lists = Vec::new();
         let mut delays = BTreeMap::new();
         let mut transfers = Vec::new();
@@ -106,8 +108,8 @@ impl Statistics {
         let mut members: Vec<MemberReport> = members.into_values().collect();
         members.sort_by(|one, other| one.display_name().cmp(other.display_name()));
         let mut report = ClusterReport {
-            node_id: self.me.to_string(),
-            name: overview.name(self.me),
+            node_id: me.to_string(),
+            name: overview.name(me),
             cluster: Some(self.settings.cluster_name.clone()),
             copies: settings.copies.into(),
             settings: Some(node_report::settings(settings)),
@@ -123,8 +125,8 @@ impl Statistics {
 
     /// Where a key lives, and what each of its owners has.
     pub(crate) async fn key_report(&self, key: &[u8]) -> KeyReport {
-        let now = self.clock.now();
-        let mut reader = self.view.reader();
+        let now = self.parts.clock.now();
+        let mut reader = self.parts.view.reader();
         let (hash, slot, slots, owners) = {
             let view = reader.view();
             let hash = view.hash(key);
@@ -137,16 +139,17 @@ impl Statistics {
         drop(reader);
         let own = || node_report::of_item(self, key, now);
         let mut copies: Vec<CopyReport> = if self.is_joinable {
-            let overview = self.overviews.last();
+            let overview = self.parts.overviews.last();
             let nodes: Vec<NodeId> = owners.iter().map(|&(owner, _)| owner).collect();
-            let items = self.inspection.inspect(&nodes, Some(key), now).await;
+            let items = self.control.inspection.inspect(&nodes, Some(key), now).await;
             let items = items.iter().zip(&owners).map(|(item, &(owner, is_primary))| {
-                let item = if owner == self.me { Ok(own()) } else { answer_of(item.as_deref()) };
+                let item =
+                    if owner == self.parts.me { Ok(own()) } else { answer_of(item.as_deref()) };
                 copy(overview.name(owner), is_primary, item)
             });
             items.collect()
         } else {
-            vec![copy(self.me.to_string(), true, Ok(own()))]
+            vec![copy(self.parts.me.to_string(), true, Ok(own()))]
         };
         copies.sort_by_key(|copy| !copy.is_primary);
         KeyReport {
@@ -160,9 +163,9 @@ impl Statistics {
 
     /// The owners of slots that are evenly spaced over the ring.
     pub(crate) fn ring_map(&self) -> RingMap {
-        let mut reader = self.view.reader();
+        let mut reader = self.parts.view.reader();
         let view = reader.view();
-        let overview = self.is_joinable.then(|| self.overviews.last());
+        let overview = self.is_joinable.then(|| self.parts.overviews.last());
         let name = |node: NodeId| match &overview {
             Some(overview) => overview.name(node),
             None => node.to_string(),
@@ -188,7 +191,7 @@ fn known_members(
 ) -> BTreeMap<NodeId, MemberReport> {
     // Gossip still tells a new node of those that died before its start.
     let others = overview.members.iter().filter(|&(node, member)| {
-        node != statistics.me && (member.is_live() || view.roster().index_of(node).is_some())
+        node != statistics.parts.me && (member.is_live() || view.roster().index_of(node).is_some())
     });
     let others = others.map(|(node, member)| {
         let explain = |me| overview.members.explain_incompatibility(node, me);
@@ -207,7 +210,7 @@ fn add_departures(
     grace: Duration,
     now_ms: u64,
 ) {
-    let departures = statistics.departures.locked().all();
+    let departures = statistics.control.departures.locked().all();
     for departure in departures {
         let node = NodeId(departure.node_id);
         let known = members.get(&node);
@@ -335,7 +338,7 @@ fn other_member(node: NodeId, member: &Member, statistics: &Statistics) -> Membe
         health: member.liveness.name().to_owned(),
         generation: member.generation,
         linked: peer.linked,
-        unreachable: statistics.peers.is_unreachable(node),
+        unreachable: statistics.parts.peers.is_unreachable(node),
         round_trip_s: peer.round_trip_s,
         calls: peer.calls,
         stale_slots: if member.is_live() { peer.stale_slots } else { 0 },

@@ -43,7 +43,8 @@ impl HostMetrics {
     /// Brings the host's recorder up to date. It gets the latencies of the commands that have been used,
     /// and not as a histogram of its own, which would do work for each request, even with `record_many`.
     pub(crate) fn report(&mut self, host: &dyn Recorder, statistics: &Statistics) {
-        let mut all = figures::series(&NodeSnapshot::take(statistics, statistics.clock.now()));
+        let mut all =
+            figures::series(&NodeSnapshot::take(statistics, statistics.parts.clock.now()));
         let groups = CommandLatencies::all(&statistics.requests.latencies);
         all.extend(
             groups.filter(|group| group.sum.count() > 0).flat_map(|group| histogram(&group)),
@@ -165,7 +166,7 @@ mod tests {
         let reported = host.handle().render();
         let reported = reported.replace(LABELS, "").replace(",}", "}").replace("{}", "");
 
-        let scrape = render(statistics, statistics.clock.now());
+        let scrape = render(statistics, statistics.parts.clock.now());
         let mut expected = samples(&scrape);
         expected.retain(|line| !line.starts_with("process_"));
         expected.retain(|line| {

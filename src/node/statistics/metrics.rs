@@ -112,7 +112,7 @@ mod tests {
         // The system counts in ticks, so a new process may have none yet.
         let mut readings = std::iter::repeat_with(|| ringcached_os::CpuTime::so_far().total());
         let used = readings.find(|used| used.subsec_millis() > 0).unwrap();
-        let scrape = render(&node.statistics, node.statistics.clock.now());
+        let scrape = render(&node.statistics, node.statistics.parts.clock.now());
         let cpu = scrape.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
         assert!(cpu.unwrap().parse::<f64>().unwrap() >= used.as_secs_f64(), "{scrape}");
     }

@@ -26,26 +26,15 @@ use crate::statistics::sink::Sink;
 use crate::statistics::snapshot::{NodeSnapshot, PeriodCounts};
 use crate::wiring::NodeHost;
 use ringcached_access::RateLimits;
-use ringcached_calls::{OverviewCell, Peers};
 use ringcached_cluster::Member;
-use ringcached_control::{
-    ClientRoster, ControlParts, Departures, FailoverCounters, Inspection, NodeConfiguration,
-};
+use ringcached_control::{ClientRoster, ControlParts};
 use ringcached_frontend::StatsWriter;
-use ringcached_links::AddressBook;
 use ringcached_protocol::item::Timestamp;
-use ringcached_remotes::Remotes;
-use ringcached_replication::{
-    Authority, ClusterClock, Flushes, Inspector, MemoryLimit, Mirrors, Namespaces, PendingRemovals,
-    Repairs, ReplicationParts, SharedView,
-};
+use ringcached_replication::{Inspector, ReplicationParts};
 use ringcached_report::{LargeKey, NodeReport};
 use ringcached_ring::NodeId;
-use ringcached_store::Store;
-use ringcached_sync::Published;
 use ringcached_telemetry::{
-    COMMANDS, Clock, Delays, ForecastExchange, LatencySum, Log, RefusalLog, RequestPath,
-    RequestStats, Verbosity, Watchers, heaviest,
+    COMMANDS, LatencySum, Log, RefusalLog, RequestPath, RequestStats, Verbosity, heaviest,
 };
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -69,36 +58,14 @@ pub(crate) struct Statistics {
     verbosity: Arc<Verbosity>,
     rates: Arc<RateLimits>,
     refusals: Arc<RefusalLog>,
-    me: NodeId,
-    clock: Arc<Clock>,
-    cluster_clock: ClusterClock,
-    store: Arc<Store>,
-    view: SharedView,
-    namespaces: Arc<Namespaces>,
-    overviews: Arc<OverviewCell>,
-    peers: Arc<Peers>,
-    authority: Arc<Authority>,
-    repairs: Arc<Repairs>,
-    removals: Arc<PendingRemovals>,
-    mirrors: Arc<Mirrors>,
-    memory: Arc<MemoryLimit>,
-    flushes: Arc<Flushes>,
-    remotes: Arc<Remotes>,
-    watch: Arc<Watchers>,
-    delays: Arc<Delays>,
-    forecast: Arc<ForecastExchange>,
-    configuration: Arc<NodeConfiguration>,
-    departures: Arc<Mutex<Departures>>,
-    roster: Published<ClientRoster>,
-    failovers: Arc<FailoverCounters>,
-    addresses: AddressBook,
-    inspection: Inspection,
+    parts: Arc<ReplicationParts>,
+    control: Arc<ControlParts>,
 }
 
 impl Statistics {
     pub(crate) fn new(
-        parts: &ReplicationParts,
-        control: &ControlParts,
+        parts: &Arc<ReplicationParts>,
+        control: &Arc<ControlParts>,
         host: &NodeHost,
         settings: &Arc<Settings>,
         verbosity: &Arc<Verbosity>,
@@ -117,55 +84,33 @@ impl Statistics {
             verbosity: Arc::clone(verbosity),
             rates: Arc::clone(rates),
             refusals: Arc::clone(refusals),
-            me: parts.me,
-            clock: Arc::clone(&parts.clock),
-            cluster_clock: parts.cluster_clock.clone(),
-            store: Arc::clone(&parts.store),
-            view: parts.view.clone(),
-            namespaces: Arc::clone(&parts.namespaces),
-            overviews: Arc::clone(&parts.overviews),
-            peers: Arc::clone(&parts.peers),
-            authority: Arc::clone(&parts.authority),
-            repairs: Arc::clone(&parts.repairs),
-            removals: Arc::clone(&parts.removals),
-            mirrors: Arc::clone(&parts.mirrors),
-            memory: Arc::clone(&parts.memory),
-            flushes: Arc::clone(&parts.flushes),
-            remotes: Arc::clone(&parts.remotes),
-            watch: Arc::clone(&parts.telemetry.watch),
-            delays: Arc::clone(&parts.telemetry.delays),
-            forecast: Arc::clone(&parts.telemetry.forecast),
-            configuration: Arc::clone(&control.configuration),
-            departures: Arc::clone(&control.departures),
-            roster: control.roster.clone(),
-            failovers: Arc::clone(&control.failovers),
-            addresses: control.addresses.clone(),
-            inspection: control.inspection.clone(),
+            parts: Arc::clone(parts),
+            control: Arc::clone(control),
         }
     }
 
     /// The live nodes that this one only reaches through a third.
     fn relayed_nodes(&self) -> Vec<NodeId> {
-        let overview = self.overviews.last();
+        let overview = self.parts.overviews.last();
         let is_live = |&node: &NodeId| overview.members.find(node).is_some_and(Member::is_live);
-        self.addresses.relayed_nodes(Instant::now()).into_iter().filter(is_live).collect()
+        self.control.addresses.relayed_nodes(Instant::now()).into_iter().filter(is_live).collect()
     }
 
     /// Grows while transfers come further, or the node deletes items that it no longer owns.
     fn progress_steps(&self) -> u64 {
-        self.repairs.transfers.advances() + self.repairs.purges.steps()
+        self.parts.repairs.transfers.advances() + self.parts.repairs.purges.steps()
     }
 
     /// The version and the entries of `config get cluster`.
     pub(crate) fn discovery(&self) -> Option<(u32, String)> {
-        if self.is_joinable && !self.overviews.last().is_alone() {
-            let roster = self.roster.load();
+        if self.is_joinable && !self.parts.overviews.last().is_alone() {
+            let roster = self.control.roster.load();
             let entries: Vec<String> =
                 roster.addresses.iter().map(|address| entry(address)).collect();
             return Some((roster.version, entries.join(" ")));
         }
         Some((
-            ClientRoster::version_of(self.clock.started().unix_s()).max(1),
+            ClientRoster::version_of(self.parts.clock.started().unix_s()).max(1),
             self.address.clone()?,
         ))
     }
@@ -217,7 +162,7 @@ pub(crate) fn report(
 /// Reports the cluster as this node sees it, once it has announced itself.
 fn cluster(statistics: &Statistics, now: Timestamp, report: &mut StatsWriter<'_>) {
     report.yes_no("cluster", statistics.is_joinable);
-    if statistics.is_joinable && statistics.overviews.last().info.is_some() {
+    if statistics.is_joinable && statistics.parts.overviews.last().info.is_some() {
         let counts = PeriodCounts::since_reset(statistics);
         let out = &mut Sink::Stats(report);
         figures::cluster::declare(statistics, &counts, now, out, &mut NodeReport::default());

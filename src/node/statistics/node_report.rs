@@ -29,15 +29,15 @@ pub(crate) fn encode(report: &impl Serialize) -> Vec<u8> {
 
 /// Keeps the counters of this moment, if it is time for it.
 pub(crate) fn sample_counters(statistics: &Statistics) {
-    if statistics.recent.is_due(statistics.clock.elapsed()) {
-        let node = NodeSnapshot::take(statistics, statistics.clock.now());
+    if statistics.recent.is_due(statistics.parts.clock.elapsed()) {
+        let node = NodeSnapshot::take(statistics, statistics.parts.clock.now());
         statistics.recent.add(CounterSample::of(&node));
     }
 }
 
 /// Finds the largest values again, which may take a while.
 pub(crate) fn find_large_keys(statistics: &Statistics, now: Timestamp) {
-    let large = statistics.store.largest(LIST_LEN, now).into_iter();
+    let large = statistics.parts.store.largest(LIST_LEN, now).into_iter();
     let large = large.map(|(key, bytes)| LargeKey { key: UriEncoded(&key).to_string(), bytes });
     *statistics.large_keys.locked() = large.collect();
 }
@@ -55,15 +55,15 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
         failed: statistics.recent.failures_until(&counters),
         moves_keys: recent.rebalance_steps > 0,
         last_flush: last_flush(statistics, now),
-        drops: statistics.repairs.drops.reports(now),
-        lost_keys: statistics.repairs.losses.report(now),
-        pending_changes: statistics.configuration.pending_changes(),
-        members_seen: statistics.configuration.members_seen() as u64,
+        drops: statistics.parts.repairs.drops.reports(now),
+        lost_keys: statistics.parts.repairs.losses.report(now),
+        pending_changes: statistics.control.configuration.pending_changes(),
+        members_seen: statistics.control.configuration.members_seen() as u64,
         rejected_peers: statistics.refusals.rejected_peers(now),
         ..figures
     };
     let heavy = heaviest(&statistics.requests.hot_keys, LIST_LEN, now);
-    let sampled = statistics.forecast.results();
+    let sampled = statistics.parts.telemetry.forecast.results();
     let lists = ActivityLists {
         hot_keys: heavy.keys,
         large_keys: statistics.large_keys.locked().clone(),
@@ -76,18 +76,14 @@ pub(crate) fn of_node(statistics: &Statistics, now: Timestamp) -> NodeAnswer {
     if !statistics.is_joinable {
         return NodeAnswer { report, lists, forecast, ..NodeAnswer::default() };
     }
-    let overview = statistics.overviews.last();
-    let awaited = statistics.departures.locked().awaited().to_vec();
-    NodeAnswer {
-        report: in_cluster(report, statistics),
-        lists,
-        transfers: transfers(statistics),
-        delays: statistics
-            .delays
-            .latest(now, statistics.clock.wall_ms(), |node| overview.name(node)),
-        awaited,
-        forecast,
-    }
+    let overview = statistics.parts.overviews.last();
+    let awaited = statistics.control.departures.locked().awaited().to_vec();
+    let parts = &statistics.parts;
+    let report = in_cluster(report, statistics);
+    let transfers = transfers(statistics);
+    let delays =
+        parts.telemetry.delays.latest(now, parts.clock.wall_ms(), |node| overview.name(node));
+    NodeAnswer { report, lists, transfers, delays, awaited, forecast }
 }
 
 pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
@@ -99,20 +95,18 @@ pub(crate) fn settings(settings: ClusterSettings) -> SettingsReport {
 const REPORTED_SILENCE_MIN: Duration = Duration::from_millis(250);
 
 fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
-    let overview = statistics.overviews.last();
+    let overview = statistics.parts.overviews.last();
+    let parts = &statistics.parts;
     let live =
-        overview.members.iter().filter(|(node, member)| *node != statistics.me && member.is_live());
-    let since = statistics.clock.now() - REPORTED_SILENCE_MIN;
-    let is_silent = |node| statistics.peers.get(node).is_some_and(|peer| peer.is_silent(since));
+        overview.members.iter().filter(|(node, member)| *node != parts.me && member.is_live());
+    let since = parts.clock.now() - REPORTED_SILENCE_MIN;
+    let is_silent = |node| parts.peers.get(node).is_some_and(|peer| peer.is_silent(since));
     let silent = live.filter(|&(node, _)| is_silent(node));
+    let relayed = statistics.relayed_nodes();
     NodeReport {
         silent_peers: silent.map(|(node, _)| overview.name(node)).collect(),
-        failover_s: Some(statistics.failovers.failover_time().as_secs_f64()),
-        relayed_peers: statistics
-            .relayed_nodes()
-            .into_iter()
-            .map(|node| overview.name(node))
-            .collect(),
+        failover_s: Some(statistics.control.failovers.failover_time().as_secs_f64()),
+        relayed_peers: relayed.into_iter().map(|node| overview.name(node)).collect(),
         nearest_round_trip_s: nearest_round_trip(statistics).map(|time| time.as_secs_f64()),
         progress_steps: statistics.progress_steps(),
         ..report
@@ -121,41 +115,41 @@ fn in_cluster(report: NodeReport, statistics: &Statistics) -> NodeReport {
 
 /// The shortest round trip to a node in the same zone. Other zones may well be far away.
 fn nearest_round_trip(statistics: &Statistics) -> Option<Duration> {
-    let overview = statistics.overviews.last();
+    let overview = statistics.parts.overviews.last();
     let zone = &overview.info.as_ref()?.zone;
     let is_near =
         |node: NodeId| overview.members.current_info(node).is_some_and(|info| info.zone == *zone);
-    let near =
-        statistics.peers.all().into_iter().filter(|peer| peer.is_linked() && is_near(peer.node));
+    let peers = statistics.parts.peers.all();
+    let near = peers.iter().filter(|peer| peer.is_linked() && is_near(peer.node));
     near.map(|peer| peer.round_trip()).filter(|time| !time.is_zero()).min()
 }
 
 fn last_flush(statistics: &Statistics, now: Timestamp) -> Option<FlushReport> {
-    let (at, client) = statistics.flushes.last_by_client()?;
+    let (at, client) = statistics.parts.flushes.last_by_client()?;
     let client = client.map_or_else(|| "a local client".to_owned(), |address| address.to_string());
     Some(FlushReport { ago_s: (now.unix_ms() as f64 - at.unix_ms() as f64) / 1000.0, client })
 }
 
 /// The running slot transfers to other nodes.
 pub(crate) fn transfers(statistics: &Statistics) -> Vec<TransferReport> {
-    let overview = statistics.overviews.last();
+    let overview = statistics.parts.overviews.last();
     let report = |progress| {
         let TransferProgress { to, slots, share_done, items, bytes, bytes_per_s, left_s } =
             progress;
-        let from = overview.name(statistics.me);
+        let from = overview.name(statistics.parts.me);
         let to = overview.name(to);
         let slots = slots.into();
         TransferReport { from, to, slots, share_done, items, bytes, bytes_per_s, left_s }
     };
-    statistics.repairs.transfers.progress().into_iter().map(report).collect()
+    statistics.parts.repairs.transfers.progress().into_iter().map(report).collect()
 }
 
 /// The item of this node under a key.
 pub(crate) fn of_item(statistics: &Statistics, key: &[u8], now: Timestamp) -> Option<ItemReport> {
     let key = Key::new(key).ok()?;
-    let hash = statistics.view.reader().view().hash(key.bytes());
-    let version_ms = statistics.store.versions().version_time(now).unix_ms();
-    statistics.store.peek(HashedKey { key, hash }, now, |found| {
+    let hash = statistics.parts.view.reader().view().hash(key.bytes());
+    let version_ms = statistics.parts.store.versions().version_time(now).unix_ms();
+    statistics.parts.store.peek(HashedKey { key, hash }, now, |found| {
         let meta = found.meta();
         ItemReport {
             version: format!("{:016x}", meta.version.0),

@@ -37,14 +37,14 @@ pub(super) struct CounterSample {
 impl CounterSample {
     pub(super) fn of(node: &NodeSnapshot<'_>) -> Self {
         let statistics = node.statistics;
-        let at = statistics.clock.elapsed();
-        let (items_sent, _) = statistics.repairs.transfers.counts();
+        let at = statistics.parts.clock.elapsed();
+        let (items_sent, _) = statistics.parts.repairs.transfers.counts();
         Self {
             at,
             counts: node.counts,
             rebalance_steps: items_sent + statistics.progress_steps(),
             failures: FailureTotals::new(&node.counts.clients, &node.connections, at),
-            namespaces: statistics.namespaces.totals_by_number(&statistics.store),
+            namespaces: statistics.parts.namespaces.totals_by_number(&statistics.parts.store),
             latencies: CommandLatencies::all(&statistics.requests.latencies).collect(),
         }
     }

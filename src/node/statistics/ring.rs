@@ -20,7 +20,7 @@ const LINE_BYTES: usize = 192;
 pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     seed(statistics, report);
     if statistics.is_joinable {
-        let mut reader = statistics.view.reader();
+        let mut reader = statistics.parts.view.reader();
         let view = reader.view();
         view_stats(statistics, view, report);
         for (number, bytes) in view.read_ring().to_bytes().chunks(LINE_BYTES).enumerate() {
@@ -33,7 +33,7 @@ pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
 pub(super) fn nodes(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     seed(statistics, report);
     if statistics.is_joinable {
-        view_stats(statistics, statistics.view.reader().view(), report);
+        view_stats(statistics, statistics.parts.view.reader().view(), report);
     }
 }
 
@@ -53,7 +53,7 @@ fn view_stats(statistics: &Statistics, view: &ClusterView, report: &mut StatsWri
     report.stat("nodes", ring.nodes().len());
     let mut unlisted: BTreeMap<NodeId, &Node> =
         ring.nodes().iter().map(|node| (node.id, node)).collect();
-    for info in statistics.overviews.last().infos() {
+    for info in statistics.parts.overviews.last().infos() {
         let id = info.node;
         if let Some(node) = unlisted.remove(&id) {
             report.stat(format_args!("{id}:name"), &info.name);

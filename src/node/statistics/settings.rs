@@ -16,7 +16,7 @@ pub(super) fn report(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     report.all("num_napi_ids 0 memory_file (null) client_flags_size 4");
     limits(statistics, report);
     // memcached has no such setting, so a node without a cluster leaves it out.
-    if statistics.is_joinable && !statistics.overviews.last().is_alone() {
+    if statistics.is_joinable && !statistics.parts.overviews.last().is_alone() {
         report.stat("read_from", statistics.settings.read_from);
         report.stat("discovery", statistics.settings.discovery);
     }
@@ -36,7 +36,7 @@ fn limits(statistics: &Statistics, report: &mut StatsWriter<'_>) {
 fn listening(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     let settings = &statistics.settings;
     let listen = if settings.listen.is_empty() { "NULL".into() } else { settings.listen.join(",") };
-    report.stat("maxbytes", statistics.memory.limit_bytes());
+    report.stat("maxbytes", statistics.parts.memory.limit_bytes());
     report.stat("maxconns", settings.connections_max);
     report.stat("tcpport", settings.port);
     report.stat("udpport", 0);
@@ -95,7 +95,7 @@ fn memory(statistics: &Statistics, report: &mut StatsWriter<'_>) {
 /// Adds extstore's lines. Those that mean nothing here have memcached's defaults.
 fn flash(statistics: &Statistics, report: &mut StatsWriter<'_>) {
     let in_memcached = FlashPolicy { recache_rate: 2000, ..FlashPolicy::default() };
-    let policy = statistics.store.flash().map_or(in_memcached, StoreFlash::policy);
+    let policy = statistics.parts.store.flash().map_or(in_memcached, StoreFlash::policy);
     report.stat("ext_item_size", policy.item_size);
     report.stat("ext_item_age", policy.item_age_s.unwrap_or(u32::MAX));
     report.stat("ext_low_ttl", 0);

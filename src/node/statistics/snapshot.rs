@@ -20,7 +20,7 @@ impl<'a> NodeSnapshot<'a> {
     /// Counts since the start of the node.
     pub(super) fn take(statistics: &'a Statistics, now: Timestamp) -> Self {
         let [clients, peers] = statistics.requests.totals();
-        let store = statistics.store.stats();
+        let store = statistics.parts.store.stats();
         let counts = PeriodCounts { clients, peers, evicted: store.evicted, misses: store.misses };
         let none = ConnectionStats { accepting: true, ..ConnectionStats::default() };
         let connections =
@@ -34,7 +34,7 @@ impl<'a> NodeSnapshot<'a> {
     }
 
     pub(super) fn uptime_s(&self) -> u64 {
-        self.statistics.clock.uptime_s(self.now).into()
+        self.statistics.parts.clock.uptime_s(self.now).into()
     }
 
     /// Evictions as memcached counts them: those from flash are `extstore_objects_evicted` instead.

@@ -6,12 +6,11 @@ use crate::forecast::Forecaster;
 use crate::statistics::Statistics;
 use crate::statistics::node_report::{find_large_keys, sample_counters};
 use crate::wiring::NodeParts;
-use ringcached_calls::Peers;
 use ringcached_flash::{DiskFault, DiskTrouble, TICKS_PER_S};
 use ringcached_protocol::item::{Timestamp, UriEncoded};
-use ringcached_replication::Flushes;
+use ringcached_replication::ReplicationParts;
 use ringcached_store::Store;
-use ringcached_telemetry::{Clock, Delays, Topic, Watchers};
+use ringcached_telemetry::Topic;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -39,12 +38,7 @@ pub(crate) fn start(node: &NodeParts) -> io::Result<BackgroundThread> {
         disk_fault: None,
         rounds: 0,
         idle_second: None,
-        store: Arc::clone(&node.replication.store),
-        clock: Arc::clone(&node.replication.clock),
-        flushes: Arc::clone(&node.replication.flushes),
-        peers: Arc::clone(&node.replication.peers),
-        watch: Arc::clone(&node.replication.telemetry.watch),
-        delays: Arc::clone(&node.replication.telemetry.delays),
+        parts: Arc::clone(&node.replication),
         statistics: Arc::clone(&node.statistics),
     };
     BackgroundThread::spawn("crawler", move |stop_signal| crawler.run(stop_signal))
@@ -59,43 +53,38 @@ struct Crawler {
     rounds: u32,
     /// The last second in which the crawler has reached the end of the store without finding work.
     idle_second: Option<u32>,
-    store: Arc<Store>,
-    clock: Arc<Clock>,
-    flushes: Arc<Flushes>,
-    peers: Arc<Peers>,
-    watch: Arc<Watchers>,
-    delays: Arc<Delays>,
+    parts: Arc<ReplicationParts>,
     statistics: Arc<Statistics>,
 }
 
 impl Crawler {
     fn run(mut self, stop_signal: &mpsc::Receiver<()>) {
         let pause = Duration::from_secs(1) / ROUNDS_PER_S;
-        let mut due = self.clock.now() + pause;
+        let mut due = self.parts.clock.now() + pause;
         while let Err(RecvTimeoutError::Timeout) = stop_signal.recv_timeout(pause) {
-            let now = self.clock.now();
-            self.delays.record_timer(now.since(due), now);
+            let now = self.parts.clock.now();
+            self.parts.telemetry.delays.record_timer(now.since(due), now);
             // The panic was already reported. The thread must go on, or expired items would stay.
             if catch_unwind(AssertUnwindSafe(|| self.round(now))).is_err() {
                 error!("the crawler panicked, and is carrying on");
             }
             self.rounds = (self.rounds + 1) % ROUNDS_PER_SEARCH;
-            due = self.clock.now() + pause;
+            due = self.parts.clock.now() + pause;
         }
     }
 
     fn round(&mut self, now: Timestamp) {
-        if let Some(flash) = self.store.flash() {
+        if let Some(flash) = self.parts.store.flash() {
             flash.tick(now);
             log_disk_trouble(flash.log().trouble(), &mut self.disk_fault);
         }
-        self.flushes.run_due(now);
+        self.parts.flushes.run_due(now);
         // Items expire by the second, and even a walk that skips every segment misses the processor's cache for each.
-        if self.idle_second != Some(now.unix_s()) && !remove_expired(&self.store, now) {
+        if self.idle_second != Some(now.unix_s()) && !remove_expired(&self.parts.store, now) {
             self.idle_second = Some(now.unix_s());
         }
         self.report_evictions(now);
-        if !self.has_logged_eviction && self.store.stats().evicted > 0 {
+        if !self.has_logged_eviction && self.parts.store.stats().evicted > 0 {
             self.has_logged_eviction = true;
             info!("memory is full: the least used items will be evicted from now on");
         }
@@ -103,13 +92,13 @@ impl Crawler {
         if self.rounds == 0 {
             find_large_keys(&self.statistics, now);
         }
-        self.forecaster.advance(&self.peers, now);
+        self.forecaster.advance(&self.parts.peers, now);
     }
 
     /// Reports the items that were evicted since the last call to watchers.
     fn report_evictions(&self, now: Timestamp) {
-        let wanted = self.watch.wants(Topic::Evictions);
-        for evicted in self.store.take_evicted(wanted) {
+        let wanted = self.parts.telemetry.watch.wants(Topic::Evictions);
+        for evicted in self.parts.store.take_evicted(wanted) {
             let key = UriEncoded(&evicted.key);
             let meta = &evicted.meta;
             let size = evicted.memory;
@@ -119,7 +108,7 @@ impl Crawler {
             let text = format_args!(
                 "type=eviction key={key} fetch={fetched} ttl={ttl} la={idle} clsid=1 size={size}"
             );
-            self.watch.publish(Topic::Evictions, now, text);
+            self.parts.telemetry.watch.publish(Topic::Evictions, now, text);
         }
     }
 }

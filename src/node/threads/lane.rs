@@ -1,14 +1,13 @@
 //! The lane of a worker: its own QUIC endpoint for links to other nodes. It handles the requests of
 //! other nodes, and their replies to this worker's clients, on the worker's own thread.
 
-use crate::shutdown::Shutdown;
-use crate::threads::link_log::LinkLog;
+use crate::threads::link_log::log_failed_connection;
 use crate::wiring::NodeParts;
 use bytes::Bytes;
 use ringcached_links::{Lane, Link, LinkRefusal, PeerHandler};
 use ringcached_replication::{InvalidMessage, PeerServer, Served, Worker};
 use ringcached_ring::NodeId;
-use ringcached_telemetry::{REFUSED_CONNECTION, RefusalLog, now};
+use ringcached_telemetry::{REFUSED_CONNECTION, now};
 use ringcached_wire::Message;
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -23,13 +22,11 @@ pub(super) struct LaneHandler {
     server: RefCell<PeerServer>,
     has_ready_jobs: Arc<Notify>,
     worker: Rc<Worker>,
-    refusals: Arc<RefusalLog>,
-    link_log: LinkLog,
-    shutdown: Arc<Shutdown>,
+    node: Arc<NodeParts>,
 }
 
 impl LaneHandler {
-    pub(super) fn new(node: &NodeParts, worker: &Rc<Worker>) -> Self {
+    pub(super) fn new(node: &Arc<NodeParts>, worker: &Rc<Worker>) -> Self {
         let has_ready_jobs = Arc::new(Notify::new());
         let ready = Arc::clone(&has_ready_jobs);
         let inspector = Arc::clone(&node.statistics);
@@ -39,15 +36,13 @@ impl LaneHandler {
             server: server.into(),
             has_ready_jobs,
             worker: Rc::clone(worker),
-            refusals: Arc::clone(&node.refusals),
-            link_log: node.link_log.clone(),
-            shutdown: Arc::clone(&node.shutdown),
+            node: Arc::clone(node),
         }
     }
 
     /// Serves the links of a lane until the control thread ends it. The caller runs the worker's timers.
     pub(super) async fn serve(self, lane: Lane) {
-        let _guard = self.shutdown.on_panic();
+        let _guard = self.node.shutdown.on_panic();
         let handler = Rc::new(self);
         let jobs = spawn_local(Rc::clone(&handler).finish_jobs());
         let ended = lane.run(Rc::clone(&handler) as Rc<dyn PeerHandler>).await;
@@ -60,7 +55,7 @@ impl LaneHandler {
 
     /// Sends the replies that have waited for copies.
     async fn finish_jobs(self: Rc<Self>) {
-        let _guard = self.shutdown.on_panic();
+        let _guard = self.node.shutdown.on_panic();
         loop {
             self.has_ready_jobs.notified().await;
             self.server.borrow_mut().finish_jobs();
@@ -112,10 +107,10 @@ impl PeerHandler for LaneHandler {
     }
 
     fn refused(&self, addr: SocketAddr, refusal: &LinkRefusal) {
-        self.refusals.warn(REFUSED_CONNECTION, addr, &refusal.to_string(), now());
+        self.node.refusals.warn(REFUSED_CONNECTION, addr, &refusal.to_string(), now());
     }
 
     fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
-        self.link_log.log_failed_connection(node, addr, why)
+        log_failed_connection(&self.node, node, addr, why)
     }
 }

@@ -1,48 +1,33 @@
 //! Logs why links to other nodes cannot be opened.
 
-use ringcached_calls::OverviewCell;
+use crate::wiring::NodeParts;
 use ringcached_cluster::{Member, NodeState};
 use ringcached_links::LinkRefusal;
 use ringcached_ring::NodeId;
-use ringcached_telemetry::{RefusalLog, now};
+use ringcached_telemetry::now;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use tracing::debug;
 
-/// Tells trouble from the normal coming and going of nodes.
-#[derive(Clone, Debug)]
-pub(crate) struct LinkLog {
-    overviews: Arc<OverviewCell>,
-    refusals: Arc<RefusalLog>,
-}
-
-impl LinkLog {
-    pub(crate) fn new(overviews: &Arc<OverviewCell>, refusals: &Arc<RefusalLog>) -> Self {
-        Self { overviews: Arc::clone(overviews), refusals: Arc::clone(refusals) }
+/// Logs why this node cannot connect to another. One that starts or stops is out of reach for a
+/// moment, which is no trouble. Returns whether this was logged as trouble.
+pub(crate) fn log_failed_connection(
+    parts: &NodeParts,
+    node: NodeId,
+    addr: SocketAddr,
+    why: &LinkRefusal,
+) -> bool {
+    let overview = parts.replication.overviews.last();
+    let member = overview.members.find(node).filter(|member| member.is_live());
+    let serves = member
+        .and_then(Member::current_info)
+        .is_some_and(|info| matches!(info.state, NodeState::Synced | NodeState::Serving));
+    let name = overview.members.name(node);
+    let is_trouble = serves || !matches!(why, LinkRefusal::Unreachable(_) | LinkRefusal::Silent);
+    if is_trouble {
+        let connecting = format!("cannot connect to node {name} at");
+        parts.refusals.warn(&connecting, addr, &why.to_string(), now());
+    } else {
+        debug!("cannot connect to node {name} at {addr}: {why}");
     }
-
-    /// Logs why this node cannot connect to another. One that starts or stops is out of reach for a
-    /// moment, which is no trouble. Returns whether this was logged as trouble.
-    pub(crate) fn log_failed_connection(
-        &self,
-        node: NodeId,
-        addr: SocketAddr,
-        why: &LinkRefusal,
-    ) -> bool {
-        let overview = self.overviews.last();
-        let member = overview.members.find(node).filter(|member| member.is_live());
-        let serves = member
-            .and_then(Member::current_info)
-            .is_some_and(|info| matches!(info.state, NodeState::Synced | NodeState::Serving));
-        let name = overview.members.name(node);
-        let is_trouble =
-            serves || !matches!(why, LinkRefusal::Unreachable(_) | LinkRefusal::Silent);
-        if is_trouble {
-            let connecting = format!("cannot connect to node {name} at");
-            self.refusals.warn(&connecting, addr, &why.to_string(), now());
-        } else {
-            debug!("cannot connect to node {name} at {addr}: {why}");
-        }
-        is_trouble
-    }
+    is_trouble
 }

@@ -4,7 +4,7 @@ pub(crate) mod background;
 pub(crate) mod control;
 pub(crate) mod crawler;
 mod lane;
-pub(crate) mod link_log;
+mod link_log;
 pub(crate) mod metrics;
 mod transfer;
 pub(crate) mod worker;

@@ -41,7 +41,7 @@ pub(crate) fn start(
     thread::Builder::new().name("transfer".to_owned()).spawn(run)
 }
 
-async fn serve(lane: Lane, links: Arc<LaneLinks>, node: &NodeParts) {
+async fn serve(lane: Lane, links: Arc<LaneLinks>, node: &Arc<NodeParts>) {
     let _guard = node.shutdown.on_panic();
     let parts = &node.replication;
     let worker = node.worker(parts.threads.transfer());

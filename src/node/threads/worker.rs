@@ -24,7 +24,7 @@ pub(crate) struct SessionFactory {
 
 impl SessionFactory {
     pub(crate) fn new(
-        node: &NodeParts,
+        node: &Arc<NodeParts>,
         thread: usize,
         lane: Option<oneshot::Receiver<Lane>>,
     ) -> Self {

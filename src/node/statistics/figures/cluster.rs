@@ -56,15 +56,15 @@ fn standing(
     out: &mut Sink<'_, '_>,
     json: &mut NodeReport,
 ) {
-    let overview = statistics.overviews.last();
-    let mut reader = statistics.view.reader();
+    let overview = statistics.parts.overviews.last();
+    let mut reader = statistics.parts.view.reader();
     let view = reader.view();
     out.stat("cluster_name", &statistics.settings.cluster_name);
     out.stat("copies", view.settings().copies);
     out.figure(view.settings().strict_quorum).yes_no("strict_quorum");
     out.stat("read_from", statistics.settings.read_from);
     out.stat("min_nodes_for_writes", statistics.settings.min_nodes_for_writes);
-    json.refuses_writes = statistics.authority.lacks_write_quorum();
+    json.refuses_writes = statistics.parts.authority.lacks_write_quorum();
     out.figure(!json.refuses_writes).yes_no("takes_writes");
     if let Some(me) = &overview.info {
         out.stat("name", &me.name);
@@ -80,7 +80,7 @@ fn standing(
     out.stat("waits_for", json.waits_for.join(","));
     json.join_troubles = overview.join_troubles.iter().map(ToString::to_string).collect();
     out.stat("join_troubles", json.join_troubles.join("; "));
-    out.stat("flush_floor", statistics.store.flushes().flush_floor(now).0);
+    out.stat("flush_floor", statistics.parts.store.flushes().flush_floor(now).0);
     out.stat("view", view.fingerprint());
 }
 
@@ -132,10 +132,10 @@ fn reads(statistics: &Statistics, sums: &Sums, out: &mut Sink<'_, '_>, json: &mu
             "Forwarded reads whose value was not sent again, because a mirror had it",
         );
     out.stat("reads_past_primary", sums.reads_past_primary);
-    out.figure(statistics.mirrors.count() as u64)
+    out.figure(statistics.parts.mirrors.count() as u64)
         .stat("mirrors")
         .gauge("ringcached_mirrors", "Hot items that this node mirrors");
-    out.figure(statistics.memory.mirror_bytes()).stat("mirror_bytes").gauge(
+    out.figure(statistics.parts.memory.mirror_bytes()).stat("mirror_bytes").gauge(
         "ringcached_mirror_bytes",
         "Memory used for mirrors, which counts towards the memory limit",
     );
@@ -173,7 +173,7 @@ fn failures(
         "ringcached_writes_retried_total",
         "Times that a write was sent again, because a node did not answer or acknowledge it",
     );
-    let removals = &statistics.removals;
+    let removals = &statistics.parts.removals;
     out.figure(removals.len() as u64)
         .stat("removals_pending")
         .json(&mut json.removals_pending)
@@ -189,7 +189,7 @@ fn failures(
 }
 
 fn slots(statistics: &Statistics, out: &mut Sink<'_, '_>) {
-    let mut reader = statistics.view.reader();
+    let mut reader = statistics.parts.view.reader();
     let view = reader.view();
     let summary = SlotSummary::of(view);
     ring(&summary, out);
@@ -197,8 +197,8 @@ fn slots(statistics: &Statistics, out: &mut Sink<'_, '_>) {
         out.stat(format_args!("{node}:slots_primary"), primary);
         out.stat(format_args!("{node}:slots"), any);
     }
-    let (primary, any) = summary.owned_by(statistics.me, view);
-    let fair = fair_share(statistics.me, view, &statistics.overviews.last());
+    let (primary, any) = summary.owned_by(statistics.parts.me, view);
+    let fair = fair_share(statistics.parts.me, view, &statistics.parts.overviews.last());
     for (role, owned, fair) in [("primary", primary, fair.primaries), ("any", any, fair.copies)] {
         let labels = &[("role", role)];
         out.figure(owned)
@@ -237,7 +237,7 @@ fn links(statistics: &Statistics, out: &mut Sink<'_, '_>) {
         "ringcached_relayed_peers",
         "Nodes that this one only reaches through a third, because the direct link is broken",
     );
-    let sent = statistics.peers.sent_bytes();
+    let sent = statistics.parts.peers.sent_bytes();
     for (name, to, bytes) in [
         ("bytes_sent_in_zone", "same_zone", sent.in_zone),
         ("bytes_sent_across_zones", "other_zone", sent.across_zones),
@@ -254,7 +254,7 @@ fn links(statistics: &Statistics, out: &mut Sink<'_, '_>) {
 }
 
 fn ring_change(statistics: &Statistics, out: &mut Sink<'_, '_>) {
-    let current = statistics.overviews.last().ring_phase();
+    let current = statistics.parts.overviews.last().ring_phase();
     out.figure(current.is_some_and(|phase| phase != RingPhase::Settled))
         .gauge("ringcached_ring_changing", "Whether a ring change is in progress");
     for phase in RingPhase::ALL {
@@ -263,7 +263,7 @@ fn ring_change(statistics: &Statistics, out: &mut Sink<'_, '_>) {
             "Phase of the ring change: 1 for the current one, 0 for the others",
         );
     }
-    let transfers = statistics.repairs.transfers.progress();
+    let transfers = statistics.parts.repairs.transfers.progress();
     out.figure(transfers.iter().map(|transfer| transfer.share_done).fold(1.0, f64::min)).gauge(
         "ringcached_transfer_progress_ratio",
         "Progress of this node's slowest outgoing transfer, from 0 to 1; 1 if there is none",
@@ -271,7 +271,7 @@ fn ring_change(statistics: &Statistics, out: &mut Sink<'_, '_>) {
 }
 
 fn failovers(statistics: &Statistics, out: &mut Sink<'_, '_>) {
-    let (failovers, last_wait) = statistics.failovers.counts();
+    let (failovers, last_wait) = statistics.control.failovers.counts();
     out.figure(failovers).counter(
         "ringcached_failovers_total",
         "Failovers in which this node took over slots from a failed or stopped node",
@@ -280,18 +280,18 @@ fn failovers(statistics: &Statistics, out: &mut Sink<'_, '_>) {
         "ringcached_last_failover_duration_seconds",
         "Time from detecting a failed node to serving its keys, in the most recent failover",
     );
-    out.figure(statistics.failovers.failover_time().as_secs_f64()).gauge(
+    out.figure(statistics.control.failovers.failover_time().as_secs_f64()).gauge(
         "ringcached_failover_time_seconds",
         "How long writes would wait for this node if it froze or lost power now",
     );
-    out.figure(u64::from(statistics.authority.held_back().len())).gauge(
+    out.figure(u64::from(statistics.parts.authority.held_back().len())).gauge(
         "ringcached_slots_in_failover",
         "Slots that this node is still taking over from failed nodes, whose requests are waiting",
     );
 }
 
 fn transfers(statistics: &Statistics, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
-    let transfers = &statistics.repairs.transfers;
+    let transfers = &statistics.parts.repairs.transfers;
     let (items, bytes) = transfers.counts();
     out.figure(items).stat("moved_items").counter(
         "ringcached_transferred_items_total",
@@ -310,7 +310,7 @@ fn transfers(statistics: &Statistics, out: &mut Sink<'_, '_>, json: &mut NodeRep
 }
 
 fn repairs(statistics: &Statistics, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
-    let syncs = statistics.repairs.sync_counters.counts();
+    let syncs = statistics.parts.repairs.sync_counters.counts();
     out.figure(syncs.slots_compared)
         .stat("slots_compared")
         .counter("ringcached_slots_compared_total", "Slots compared with other owners");
@@ -322,12 +322,12 @@ fn repairs(statistics: &Statistics, out: &mut Sink<'_, '_>, json: &mut NodeRepor
         "Items that anti-entropy sent to owners that were missing them",
     );
     for reason in DropReason::ALL {
-        out.figure(statistics.store.retirement().dropped(reason))
+        out.figure(statistics.parts.store.retirement().dropped(reason))
             .stat(format_args!("items_dropped_{}", reason.name()))
             .labels(&[("reason", reason.name())])
             .metric(ITEMS_DROPPED);
     }
-    let purges = &statistics.repairs.purges;
+    let purges = &statistics.parts.repairs.purges;
     out.figure(purges.dropped_for_remotes()).labels(&[("reason", "remote")]).metric(ITEMS_DROPPED);
     out.figure(purges.hidden_slots()).stat("slots_hidden").json(&mut json.hidden_slots).gauge(
         "ringcached_slots_hidden",

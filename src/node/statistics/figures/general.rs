@@ -44,7 +44,7 @@ pub(in crate::statistics) fn declare(
     requests(node, out, &mut json.traffic);
     traffic(node, out, &mut json.traffic);
     misses(node, out, &mut json.misses);
-    if let Some(flash) = node.statistics.store.flash() {
+    if let Some(flash) = node.statistics.parts.store.flash() {
         json.flash = Some(flash::declare(node, &flash.log().stats(), out));
     }
     memory(node, out, &mut json);
@@ -73,7 +73,8 @@ fn process(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeRepor
     out.stat("pointer_size", usize::BITS);
     out.stat("rusage_user", format_args!("{:.6}", cpu.user.as_secs_f64()));
     out.stat("rusage_system", format_args!("{:.6}", cpu.system.as_secs_f64()));
-    out.figure(node.statistics.delays.stalled_share(node.now)).json(&mut json.stalled_share).gauge(
+    let stalled_share = node.statistics.parts.telemetry.delays.stalled_share(node.now);
+    out.figure(stalled_share).json(&mut json.stalled_share).gauge(
         "ringcached_stalled_ratio",
         "Share of the last ten seconds in which the process did not get to run",
     );
@@ -212,7 +213,7 @@ fn misses(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut Misses) {
 fn memory(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>, json: &mut NodeReport) {
     let statistics = node.statistics;
     let items = &[("use", "items")];
-    out.figure(statistics.memory.limit_bytes())
+    out.figure(statistics.parts.memory.limit_bytes())
         .stat("limit_maxbytes")
         .json(&mut json.memory.limit_bytes)
         .labels(items)
@@ -262,7 +263,7 @@ fn index(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
 }
 
 fn log(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
-    let watch = node.statistics.watch.count();
+    let watch = node.statistics.parts.telemetry.watch.count();
     out.constants("log_worker_dropped 0");
     out.stat("log_worker_written", watch.sent + watch.skipped);
     out.stat("log_watcher_skipped", watch.skipped);

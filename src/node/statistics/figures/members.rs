@@ -15,7 +15,7 @@ const MEMBER_UP: Metric = Metric::gauge(
 );
 
 pub(super) fn declare(statistics: &Statistics, out: &mut Sink<'_, '_>) {
-    let overview = statistics.overviews.last();
+    let overview = statistics.parts.overviews.last();
     let Some(me) = &overview.info else { return };
     let others = || overview.members.iter().filter(|&(node, _)| node != me.node);
     out.stat("members", others().count() + 1);
@@ -36,12 +36,12 @@ pub(super) fn declare(statistics: &Statistics, out: &mut Sink<'_, '_>) {
                 .metric(MEMBER_UP);
         }
     }
-    for dead in statistics.departures.locked().dead() {
+    for dead in statistics.control.departures.locked().dead() {
         if !overview.is_up(NodeId(dead.node_id)) {
             out.figure(false).labels(&[("member", &dead.name)]).metric(MEMBER_UP);
         }
     }
-    for (node, ahead_ms) in statistics.peers.wall_clocks().ahead_ms(me.node) {
+    for (node, ahead_ms) in statistics.parts.peers.wall_clocks().ahead_ms(me.node) {
         out.stat(format_args!("{node}:clock_ahead_ms"), ahead_ms);
         out.figure(ahead_ms as f64 / 1000.0).labels(&[("member", &overview.name(node))]).gauge(
             "ringcached_member_clock_ahead_seconds",
@@ -82,7 +82,7 @@ pub(in crate::statistics) fn peer(
 ) -> MemberReport {
     let mut json = MemberReport::default();
     let labels = &[("peer", name)];
-    let peer = statistics.peers.get(node);
+    let peer = statistics.parts.peers.get(node);
     let peer = peer.as_deref();
     let linked = peer.filter(|peer| peer.is_linked());
     out.figure(linked.is_some()).yes_no(format_args!("{node}:linked")).json(&mut json.linked);
@@ -102,7 +102,7 @@ pub(in crate::statistics) fn peer(
         "ringcached_peer_calls_failed_total",
         "Messages that another node refused or did not answer",
     );
-    out.figure(u64::from(statistics.repairs.stale.count(node)))
+    out.figure(u64::from(statistics.parts.repairs.stale.count(node)))
         .stat(format_args!("{node}:stale_slots"))
         .json(&mut json.stale_slots)
         .labels(labels)

@@ -30,7 +30,7 @@ pub(super) fn series(node: &NodeSnapshot<'_>) -> Vec<MetricSeries> {
     let statistics = node.statistics;
     let mut series = Vec::new();
     let out = &mut Sink::Metrics(&mut series);
-    let (table, totals) = statistics.namespaces.totals(&statistics.store);
+    let (table, totals) = statistics.parts.namespaces.totals(&statistics.parts.store);
     namespaces::declare(statistics, &table, &totals, out);
     declare(node, out);
     sampled::declare(node, out);
@@ -42,7 +42,7 @@ pub(super) fn report(node: &NodeSnapshot<'_>, recent: &CounterSample) -> NodeRep
     let statistics = node.statistics;
     let out = &mut Sink::JsonWithRates(recent.seconds());
     let mut json = declare(&NodeSnapshot { counts: recent.counts, ..*node }, out);
-    let table = statistics.namespaces.table();
+    let table = statistics.parts.namespaces.table();
     json.namespaces = namespaces::declare(statistics, &table, &recent.namespaces, out);
     process(out, &mut json);
     json
@@ -94,7 +94,7 @@ mod tests {
     }
 
     fn snapshot(node: &NodeParts) -> NodeSnapshot<'_> {
-        NodeSnapshot::take(&node.statistics, node.statistics.clock.now())
+        NodeSnapshot::take(&node.statistics, node.statistics.parts.clock.now())
     }
 
     /// The figures of flash and remotes, which the node of these tests lacks.

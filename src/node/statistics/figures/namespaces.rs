@@ -16,8 +16,8 @@ pub(super) fn declare(
     totals: &[NamespaceTotals],
     out: &mut Sink<'_, '_>,
 ) -> Vec<NamespaceReport> {
-    let owners = statistics.configuration.settings_in_force().copies;
-    let memory_bytes = statistics.store.memory_limit();
+    let owners = statistics.control.configuration.settings_in_force().copies;
+    let memory_bytes = statistics.parts.store.memory_limit();
     let declare = |(id, namespace): (NamespaceId, &Namespace)| {
         let totals = &totals[id.index()];
         let bounds = table.bounds(id, memory_bytes);
@@ -41,7 +41,7 @@ pub(super) fn declare(
             "ringcached_namespace_max_bytes",
             "Memory that a namespace may take on this node, if it is limited",
         );
-        if statistics.store.flash().is_some() {
+        if statistics.parts.store.flash().is_some() {
             out.figure(totals.stored.flash_bytes).json(&mut json.flash_bytes).labels(labels).gauge(
                 "ringcached_namespace_flash_bytes",
                 "Size of a namespace's values on this node's flash",

@@ -6,9 +6,9 @@ use ringcached_report::RemoteReport;
 use ringcached_telemetry::Sums;
 
 pub(super) fn declare(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) -> Vec<RemoteReport> {
-    let statistics = node.statistics;
-    let reports = statistics.remotes.reports(statistics.store.versions().version_time(node.now));
-    if statistics.remotes.has_targets() {
+    let parts = &node.statistics.parts;
+    let reports = parts.remotes.reports(parts.store.versions().version_time(node.now));
+    if parts.remotes.has_targets() {
         for report in &reports {
             remote(report, out);
         }

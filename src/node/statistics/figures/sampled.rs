@@ -13,7 +13,7 @@ pub(super) fn declare(node: &NodeSnapshot<'_>, out: &mut Sink<'_, '_>) {
         "ringcached_hottest_key_requests_per_second",
         "Request rate of the hottest key on this node; `ringcached hotkeys` names it",
     );
-    let forecast = node.statistics.forecast.results();
+    let forecast = node.statistics.parts.telemetry.forecast.results();
     out.figure(1.0 / forecast.rate.one_in() as f64).gauge(
         "ringcached_forecast_sampled_ratio",
         "Share of this node's keys that the forecast simulates",

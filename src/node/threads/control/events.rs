@@ -1,14 +1,14 @@
 //! The queue between the network and the controller. Links and gossip add events, and the control
 //! thread takes them out.
 
-use crate::threads::link_log::LinkLog;
+use crate::threads::link_log::log_failed_connection;
 use crate::wiring::NodeParts;
 use ringcached_cluster::{BuiltRings, Incompatibility, MemberEvent};
 use ringcached_gossip::IdInUse;
 use ringcached_links::{Link, LinkRefusal, PeerHandler};
 use ringcached_ring::NodeId;
 use ringcached_sync::Locked;
-use ringcached_telemetry::{REFUSED_CONNECTION, RefusalLog, now};
+use ringcached_telemetry::{REFUSED_CONNECTION, now};
 use ringcached_wire::NodeGeneration;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -40,8 +40,7 @@ pub(crate) enum ControlEvent {
 pub(crate) struct EventQueue {
     queue: Mutex<QueuedEvents>,
     added: Notify,
-    refusals: Arc<RefusalLog>,
-    link_log: LinkLog,
+    node: Arc<NodeParts>,
 }
 
 #[derive(Default)]
@@ -51,13 +50,8 @@ struct QueuedEvents {
 }
 
 impl EventQueue {
-    pub(crate) fn new(node: &NodeParts) -> Self {
-        Self {
-            queue: Mutex::default(),
-            added: Notify::new(),
-            refusals: Arc::clone(&node.refusals),
-            link_log: node.link_log.clone(),
-        }
+    pub(crate) fn new(node: &Arc<NodeParts>) -> Self {
+        Self { queue: Mutex::default(), added: Notify::new(), node: Arc::clone(node) }
     }
 
     /// Reports a node that cannot be in one cluster with this one.
@@ -108,12 +102,12 @@ impl PeerHandler for EventQueue {
     }
 
     fn refused(&self, addr: SocketAddr, why: &LinkRefusal) {
-        self.refusals.reject(REFUSED_CONNECTION, addr, &why.to_string(), now());
+        self.node.refusals.reject(REFUSED_CONNECTION, addr, &why.to_string(), now());
         self.check_compatibility(why);
     }
 
     fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
         self.check_compatibility(why);
-        self.link_log.log_failed_connection(node, addr, why)
+        log_failed_connection(&self.node, node, addr, why)
     }
 }

@@ -10,7 +10,6 @@ mod seeds;
 
 use crate::server::cluster_config::ClusterConfig;
 use crate::settings::{BUILD, Settings, random_id};
-use crate::shutdown::Shutdown;
 use crate::warm::SavedClusterState;
 use crate::wiring::NodeParts;
 use alone::Standalone;
@@ -20,22 +19,19 @@ use log_lines::{
     NodeLog, log_clock, log_dropped, log_fitness, log_lost_keys, log_refused_writes, log_settings,
     log_unlinked, waits_line,
 };
-use ringcached_calls::Peers;
 use ringcached_cluster::{ClusterSettings, HeldSecrets, Incompatibility, NodeInfo, NodeState};
-use ringcached_control::SavedMembers;
 use ringcached_control::{
-    ControlEffect, Controller, ControllerConfig, FailoverMode, NodeConfiguration, TickPace,
+    ControlEffect, Controller, ControllerConfig, FailoverMode, SavedMembers, TickPace,
 };
 use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
 use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
 use ringcached_protocol::item::Timestamp;
-use ringcached_recovery::JournalQueue;
-use ringcached_replication::{ClusterClock, JournalWait, Readers};
+use ringcached_replication::ClusterClock;
 use ringcached_ring::{Node, Ring};
 use ringcached_sync::Locked;
-use ringcached_telemetry::{Delays, Heartbeats, IGNORED_GOSSIP, RefusalLog, Threads, now};
+use ringcached_telemetry::{IGNORED_GOSSIP, now};
 use ringcached_wire::gossip::Identity;
 use ringcached_wire::{Hello, LANES_MAX, NodeGeneration, Versions, layout_fingerprint};
 use seeds::SeedSearch;
@@ -266,16 +262,7 @@ pub(crate) struct ControlLoop {
     secrets: watch::Receiver<HeldSecrets<Secret>>,
     log: NodeLog,
     saved: SavedControl,
-    peers: Arc<Peers>,
-    journal: Arc<JournalQueue<JournalWait>>,
-    readers: Arc<Readers>,
-    delays: Arc<Delays>,
-    refusals: Arc<RefusalLog>,
-    configuration: Arc<NodeConfiguration>,
-    settings: Arc<Settings>,
-    shutdown: Arc<Shutdown>,
-    heartbeats: Arc<Heartbeats>,
-    threads: Threads,
+    node: Arc<NodeParts>,
 }
 
 impl ControlLoop {
@@ -346,16 +333,7 @@ impl ControlLoop {
             secrets,
             log,
             saved: start.saved,
-            peers: Arc::clone(&node.replication.peers),
-            journal: Arc::clone(&node.replication.journal),
-            readers: Arc::clone(&node.replication.readers),
-            delays: Arc::clone(&node.replication.telemetry.delays),
-            refusals: Arc::clone(&node.refusals),
-            configuration: Arc::clone(&node.control.configuration),
-            settings: Arc::clone(&node.settings),
-            shutdown: Arc::clone(&node.shutdown),
-            heartbeats: Arc::clone(&node.replication.telemetry.heartbeats),
-            threads: node.replication.threads,
+            node: Arc::clone(node),
         })
     }
 
@@ -376,7 +354,9 @@ impl ControlLoop {
         let instant_of = |due: Timestamp| Instant::now() + due.since(now());
         let mut tick_at = Instant::now();
         let inbox = Arc::clone(&self.inbox);
-        spawn_local(super::keep_beating(Arc::clone(&self.heartbeats), self.threads.control()));
+        let parts = Arc::clone(&self.node.replication);
+        let heartbeats = Arc::clone(&parts.telemetry.heartbeats);
+        spawn_local(super::keep_beating(heartbeats, parts.threads.control()));
         loop {
             let mut is_routine = false;
             let lease_at = self.controller.next_timeout().map(instant_of);
@@ -394,11 +374,11 @@ impl ControlLoop {
                         self.tick();
                     }
                 }
-                () = self.journal.awaited() => self.handle_events(),
+                () = parts.journal.awaited() => self.handle_events(),
                 // The controller is busy now, which brings the next tick forward.
-                () = self.readers.write_held() => {}
+                () = parts.readers.write_held() => {}
                 () = sleep_until(tick_at) => {
-                    self.delays.record_timer(tick_at.elapsed(), now());
+                    parts.telemetry.delays.record_timer(tick_at.elapsed(), now());
                     self.tick();
                     tick_at = instant_of(now().next_repetition(TickPace::Asleep.period()));
                 }
@@ -537,7 +517,7 @@ impl ControlLoop {
                         self.end_replaced_process(other.by);
                     } else {
                         let why = "it has the same --node-id as this node: stop one of them";
-                        self.refusals.reject(IGNORED_GOSSIP, other.by, why, now);
+                        self.node.refusals.reject(IGNORED_GOSSIP, other.by, why, now);
                     }
                 }
                 ControlEvent::Rejected(by) => self.seed_search.rejected(by, self.started.elapsed()),
@@ -563,7 +543,7 @@ impl ControlLoop {
 
     fn send_messages(&mut self) {
         while let Some(transmit) = self.controller.poll_transmit() {
-            transmit.send(&self.peers);
+            transmit.send(&self.node.replication.peers);
         }
     }
 
@@ -576,7 +556,7 @@ impl ControlLoop {
                 "stopping: the process at {by} took over this node's ID while this node was \
                  stalled"
             );
-            self.shutdown.begin(ShutdownMode::Graceful);
+            self.node.shutdown.begin(ShutdownMode::Graceful);
         }
     }
 
@@ -621,7 +601,7 @@ impl ControlLoop {
 
     fn run_effects(&mut self) {
         if let Some(build) = self.controller.poll_ring_build() {
-            ring_builder::start_build(build, &self.inbox, self.shutdown.on_panic());
+            ring_builder::start_build(build, &self.inbox, self.node.shutdown.on_panic());
         }
         while let Some(effect) = self.controller.poll_effect() {
             match effect {
@@ -656,13 +636,13 @@ impl ControlLoop {
                     self.log.log_ring_phase(phase, revision);
                 }
                 ControlEffect::LogSettings(settings) => {
-                    log_settings(settings, self.configuration.configured_settings());
+                    log_settings(settings, self.node.control.configuration.configured_settings());
                 }
                 ControlEffect::LogWritesAccepted(true, seen) => {
                     info!("writes are accepted: {seen} nodes are serving");
                 }
                 ControlEffect::LogWritesAccepted(false, seen) => {
-                    log_refused_writes(seen, &self.settings);
+                    log_refused_writes(seen, &self.node.settings);
                 }
                 // Moving data takes time. The health check warns if none is moving.
                 ControlEffect::LogPhaseWait(waits) => info!("{}", waits_line(&waits)),

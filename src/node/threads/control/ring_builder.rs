@@ -36,7 +36,7 @@ mod tests {
         let nodes = [me, NodeId(2)].map(Node::new);
         let from = Ring::new(&layout, &nodes[..1]).unwrap();
         let allocation = Allocation { from, nodes: nodes.into(), copies: 2, keeps_slots: false };
-        let events = Arc::new(EventQueue::new(&node_of(&[me], &Arc::default())));
+        let events = Arc::new(EventQueue::new(&Arc::new(node_of(&[me], &Arc::default()))));
         start_build(
             RingBuild::Ring { allocation, former: Vec::new() },
             &events,
