@@ -1,10 +1,11 @@
 //! The quantities that the ring benchmark measures, with their names and units.
 
+use clap::ValueEnum;
 use ringcached_terminal::numbers::{binary_bytes, rounded};
 
 /// One measured quantity. Load is relative to a node's fair share, and movement to the keys that
 /// had to move. Both count all copies of a key, unless the name says "primary".
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Figure {
     FullestNode,
     EmptiestNode,
@@ -32,24 +33,9 @@ pub(crate) enum Figure {
 
 impl Figure {
     /// All figures, in display order.
-    pub(crate) const ALL: [Self; 16] = [
-        Self::FullestNode,
-        Self::EmptiestNode,
-        Self::Stddev,
-        Self::FullestPrimary,
-        Self::EmptiestPrimary,
-        Self::Failover,
-        Self::JoinMoved,
-        Self::LeaveMoved,
-        Self::ZoneLossMoved,
-        Self::ResizeMoved,
-        Self::HashNs,
-        Self::LookupNs,
-        Self::LatencyNs,
-        Self::BuildMs,
-        Self::ChangeMs,
-        Self::MemoryBytes,
-    ];
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied()
+    }
 
     /// The name in JSON, CSV and `--check`.
     pub(crate) fn name(self) -> &'static str {
@@ -135,9 +121,9 @@ mod tests {
 
     #[test]
     fn every_figure_is_listed_once() {
-        let mut names = Figure::ALL.map(Figure::name);
+        let mut names: Vec<_> = Figure::all().map(Figure::name).collect();
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]));
-        assert!(Figure::ALL.is_sorted());
+        assert!(Figure::all().is_sorted());
     }
 }

@@ -3,7 +3,6 @@
 use super::keys::Keys;
 use ringcached_protocol::item::{KEY_BYTES_MAX, uri_decoded};
 use std::io::{self, BufRead, Read};
-use std::{fmt, str};
 
 /// A line of a dump holds a key that may be three times as long when it is escaped, and a few
 /// short fields.
@@ -25,37 +24,22 @@ impl Default for KeyFileLimits {
 }
 
 /// Why a file of keys was refused. The messages never quote the file, because keys can be secret.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum KeyFileError {
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it contains no keys")]
     Empty,
     /// The line that exceeds a limit of the whole file.
+    #[error("it is too large; use a sample, such as its first {} lines", .0 - 1)]
     TooLarge(usize),
-    /// The line whose key is too long.
+    #[error("line {0} is longer than the {KEY_BYTES_MAX} bytes that a memcached key may have")]
     LongKey(usize),
-    /// A line with a space or a control character.
+    #[error(
+        "line {0} contains a space or a control character; \
+         expected plain text with one key per line"
+    )]
     NotAKey(usize),
-}
-
-impl fmt::Display for KeyFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Empty => write!(f, "it contains no keys"),
-            Self::TooLarge(line) => {
-                write!(f, "it is too large; use a sample, such as its first {} lines", line - 1)
-            }
-            Self::LongKey(line) => write!(
-                f,
-                "line {line} is longer than the {KEY_BYTES_MAX} bytes that a memcached key may have"
-            ),
-            Self::NotAKey(line) => write!(
-                f,
-                "line {line} contains a space or a control character; \
-                 expected plain text with one key per line"
-            ),
-        }
-    }
 }
 
 /// Reads all keys, including repeated ones. Empty lines are skipped.
@@ -67,7 +51,7 @@ pub(crate) fn read(mut file: impl BufRead, limits: KeyFileLimits) -> Result<Keys
     for number in 1.. {
         line.clear();
         let mut bounded = file.by_ref().take(LINE_BYTES_MAX as u64 + 1);
-        match bounded.read_until(b'\n', &mut line).map_err(KeyFileError::Io)? {
+        match bounded.read_until(b'\n', &mut line)? {
             0 => break,
             length if length > LINE_BYTES_MAX => return Err(KeyFileError::LongKey(number)),
             _ => {}

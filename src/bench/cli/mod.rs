@@ -8,20 +8,13 @@ mod ring;
 mod svg;
 
 use crate::Algorithm;
-use clap::{Parser, Subcommand};
-use ringcached_terminal::Exit;
-use ringcached_terminal::output;
+use clap::Parser;
+use ringcached_terminal::{Exit, output};
 use std::ffi::OsString;
 
 /// Load-test cache servers, and compare consistent hashing algorithms
 #[derive(Debug, Parser)]
 #[command(name = "ringcached-bench", version, after_help = ringcached_terminal::EXIT_CODES)]
-struct BenchArguments {
-    #[command(subcommand)]
-    command: BenchCommand,
-}
-
-#[derive(Debug, Subcommand)]
 enum BenchCommand {
     /// Load-test a ringcached, memcached or Redis server
     Load(Box<load::LoadArgs>),
@@ -31,13 +24,10 @@ enum BenchCommand {
 
 /// Runs one command line. The first argument is the program's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> Exit {
-    let command = match BenchArguments::try_parse_from(arguments) {
-        Ok(arguments) => arguments.command,
+    let ended = match BenchCommand::try_parse_from(arguments) {
+        Ok(BenchCommand::Load(args)) => load::run(&args),
+        Ok(BenchCommand::Ring(args)) => ring::run(&args, &[]),
         Err(error) => return output::usage(&error),
-    };
-    let ended = match command {
-        BenchCommand::Load(args) => load::run(&args),
-        BenchCommand::Ring(args) => ring::run(&args, &[]),
     };
     ended.unwrap_or_else(|error| error.report())
 }
@@ -65,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_command_definition_is_valid() {
-        BenchArguments::command().debug_assert();
+        BenchCommand::command().debug_assert();
         CompareArguments::command().debug_assert();
     }
 }

@@ -18,24 +18,16 @@ pub enum Address {
     Unix(PathBuf),
 }
 
-/// The reason why a text is not an address.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct AddressError(String);
-
 impl FromStr for Address {
-    type Err = AddressError;
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, AddressError> {
+    fn from_str(text: &str) -> Result<Self, String> {
         if let Some(path) = text.strip_prefix("unix:") {
             return Ok(Self::Unix(PathBuf::from(path)));
         }
-        let refused = |reason: String| AddressError(format!("invalid address `{text}`: {reason}"));
-        let mut found = text.to_socket_addrs().map_err(|error| refused(error.to_string()))?;
-        found
-            .next()
-            .map(Self::Tcp)
-            .ok_or_else(|| refused("the host name has no address".to_owned()))
+        let refused = |reason: &str| format!("invalid address `{text}`: {reason}");
+        let mut found = text.to_socket_addrs().map_err(|error| refused(&error.to_string()))?;
+        found.next().map(Self::Tcp).ok_or_else(|| refused("the host name has no address"))
     }
 }
 
@@ -121,7 +113,7 @@ mod tests {
         for text in ["127.0.0.1:11211", "[::1]:80", "unix:/run/cache.sock"] {
             assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
         }
-        let error = "127.0.0.1".parse::<Address>().unwrap_err().to_string();
+        let error = "127.0.0.1".parse::<Address>().unwrap_err();
         assert!(error.contains("invalid address `127.0.0.1`"), "{error}");
     }
 

@@ -1,7 +1,6 @@
 //! The servers of a run, and the keys that each connection requests. Either one server gets all
 //! keys, or every node of a cluster gets keys chosen by the ring.
 
-use super::address::AddressError;
 use super::items::Items;
 use super::slots::RedisSlots;
 use super::{Address, LoadError, LoadPlan, LoadProtocol, NodeChoice, question};
@@ -54,9 +53,8 @@ impl LoadTargets {
         match load.protocol {
             LoadProtocol::Text | LoadProtocol::Meta => {
                 let ring = read_ring(load)?.map_err(no_ring)?;
-                let servers = ring.servers().map(str::parse).collect::<Result<_, AddressError>>();
-                let servers = servers.map_err(|why| no_ring(why.to_string()))?;
-                Self::assign_keys(servers, route, items, |key| ring.primary(key))
+                let servers: Result<_, _> = ring.servers().map(str::parse).collect();
+                Self::assign_keys(servers.map_err(no_ring)?, route, items, |key| ring.primary(key))
             }
             LoadProtocol::Redis => {
                 let server = &load.server;

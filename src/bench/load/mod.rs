@@ -25,7 +25,7 @@ mod tally;
 mod traffic;
 mod worker;
 
-pub use address::{Address, AddressError};
+pub use address::Address;
 pub use codec::{LOAD_VALUE_BYTES_MAX, LoadProtocol};
 pub use report::{Report, Servers};
 pub use run::{RunStage, run};

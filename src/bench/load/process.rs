@@ -4,70 +4,45 @@ use super::{Address, LoadError, LoadPlan, LoadProtocol, question};
 use ringcached_os::{ResidentMemory, live_threads_cpu_ns};
 use rustix::time::{ClockId, clock_gettime};
 
-/// A process of this machine.
-#[derive(Clone, Debug)]
-pub(super) struct Process {
-    pid: u32,
-}
-
-impl Process {
-    fn from_pid(pid: u32) -> Self {
-        Self { pid }
-    }
-
-    /// CPU time of all running threads in nanoseconds; ended threads are not included.
-    pub(super) fn cpu_ns(&self) -> Option<u64> {
-        live_threads_cpu_ns(self.pid)
-    }
-
-    /// Resident memory in bytes: all of it, and the anonymous part.
-    pub(super) fn memory_bytes(&self) -> Option<(u64, u64)> {
-        let memory = ResidentMemory::of(self.pid);
-        memory.bytes().zip(memory.anonymous_bytes())
-    }
-}
-
 /// CPU time of this process in nanoseconds, including threads that have ended.
 pub(super) fn own_cpu_ns() -> u64 {
     let spent = clock_gettime(ClockId::ProcessCPUTime);
     spent.tv_sec as u64 * 1_000_000_000 + spent.tv_nsec as u64
 }
 
-/// The processes of all servers of a run.
+/// The process IDs of all servers of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Processes(Vec<Process>);
+pub(super) struct Processes(Vec<u32>);
 
 impl Processes {
     /// Finds the processes by the load's pids, or else by asking the servers. `None` if one of the
     /// servers is remote or does not report its pid.
     pub(super) fn of(load: &LoadPlan, servers: &[Address]) -> Result<Option<Self>, LoadError> {
-        let named = load.pids.iter().map(|&pid| {
-            let process = Process::from_pid(pid);
-            let unknown =
-                || LoadError::Refused(format!("cannot read the CPU time of process {pid}"));
-            process.cpu_ns().map(|_| process).ok_or_else(unknown)
-        });
-        if !load.pids.is_empty() {
-            return Ok(Some(Self(named.collect::<Result<_, _>>()?)));
+        if let Some(pid) = load.pids.iter().find(|&&pid| live_threads_cpu_ns(pid).is_none()) {
+            return Err(LoadError::Refused(format!("cannot read the CPU time of process {pid}")));
         }
-        let found = servers.iter().map(|server| request_process(server, load));
-        let processes: Option<Vec<Process>> = found.collect::<Result<_, _>>()?;
-        Ok(processes.map(Self))
+        if !load.pids.is_empty() {
+            return Ok(Some(Self(load.pids.clone())));
+        }
+        let found = servers.iter().map(|server| request_pid(server, load));
+        Ok(found.collect::<Result<Option<_>, _>>()?.map(Self))
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.0.iter().map(|process| process.pid).collect()
+        self.0.clone()
     }
 
-    /// The sum of [`Process::cpu_ns`] over all processes.
+    /// CPU time of all running threads in nanoseconds; ended threads are not included.
     pub(super) fn cpu_ns(&self) -> Option<u64> {
-        self.0.iter().map(Process::cpu_ns).sum()
+        self.0.iter().copied().map(live_threads_cpu_ns).sum()
     }
 
-    /// The sum of [`Process::memory_bytes`] over all processes.
+    /// Resident memory in bytes: all of it, and the anonymous part.
     pub(super) fn memory_bytes(&self) -> Option<(u64, u64)> {
-        let each: Option<Vec<(u64, u64)>> = self.0.iter().map(Process::memory_bytes).collect();
-        Some(each?.into_iter().fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1)))
+        self.0.iter().try_fold((0, 0), |(all, anonymous), &pid| {
+            let memory = ResidentMemory::of(pid);
+            Some((all + memory.bytes()?, anonymous + memory.anonymous_bytes()?))
+        })
     }
 }
 
@@ -75,7 +50,7 @@ impl Processes {
 const STATISTICS_BYTES_MAX: usize = 64 << 10;
 
 /// Asks a local server for its process id.
-fn request_process(server: &Address, load: &LoadPlan) -> Result<Option<Process>, LoadError> {
+fn request_pid(server: &Address, load: &LoadPlan) -> Result<Option<u32>, LoadError> {
     if !server.is_local() {
         return Ok(None);
     }
@@ -87,7 +62,7 @@ fn request_process(server: &Address, load: &LoadPlan) -> Result<Option<Process>,
     };
     let answer = question::send_request(server, load, command, STATISTICS_BYTES_MAX, is_complete)?;
     let pid = answer.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    Ok(pid.map(Process::from_pid).filter(|process| process.cpu_ns().is_some()))
+    Ok(pid.filter(|&pid| live_threads_cpu_ns(pid).is_some()))
 }
 
 #[cfg(test)]
@@ -97,7 +72,7 @@ mod tests {
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn own_costs_are_known_on_linux() {
-        let own = Process::from_pid(std::process::id());
+        let own = Processes(vec![std::process::id()]);
         let before = own.cpu_ns().unwrap();
         let mut sum = 0_u64;
         // The kernel counts CPU time in ticks, so the loop works until a tick has passed.

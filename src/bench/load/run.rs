@@ -43,12 +43,11 @@ pub fn run(load: &LoadPlan, watch: &mut dyn FnMut(RunStage)) -> Result<Report, L
     let _idle = connect(load, &targets, load.idle)?;
     let mut preloaded = LoadStats::default();
     if load.preload {
-        preloaded =
-            WorkerPool::start(load, &items, &targets, Work::Preload)?.finish(load, watch)?;
+        preloaded = WorkerPool::start(load, &items, &targets, Work::Preload)?.finish(watch)?;
     }
     let mut workers = WorkerPool::start(load, &items, &targets, Work::Ask)?;
-    workers.warm_up(load, watch)?;
-    let mut report = workers.measure(load, servers.as_ref(), watch)?;
+    workers.warm_up(watch)?;
+    let mut report = workers.measure(servers.as_ref(), watch)?;
     if load.ring.is_some() && LoadTargets::of(load, &items)? != *targets {
         let reason = "the ring changed during the run, so the results are invalid: run it again";
         return Err(LoadError::Refused(reason.to_owned()));
@@ -112,25 +111,17 @@ impl WorkerPool {
     }
 
     /// Waits until all threads are done.
-    fn finish(
-        mut self,
-        load: &LoadPlan,
-        watch: &mut dyn FnMut(RunStage),
-    ) -> Result<LoadStats, LoadError> {
-        let key_count = load.data.keys as f64;
+    fn finish(mut self, watch: &mut dyn FnMut(RunStage)) -> Result<LoadStats, LoadError> {
+        let key_count = self.job.load.data.keys as f64;
         self.wait(None, |answered| {
             watch(stage("writing keys", answered as f64 / key_count, answered));
         })?;
         Ok(std::mem::take(&mut self.stats))
     }
 
-    fn warm_up(
-        &mut self,
-        load: &LoadPlan,
-        watch: &mut dyn FnMut(RunStage),
-    ) -> Result<(), LoadError> {
+    fn warm_up(&mut self, watch: &mut dyn FnMut(RunStage)) -> Result<(), LoadError> {
         let start = Instant::now();
-        let extent = load.warm_up;
+        let extent = self.job.load.warm_up;
         // Short intervals only for request counts: the worker threads update a counter and wake
         // nobody.
         let poll_interval = match extent {
@@ -153,7 +144,6 @@ impl WorkerPool {
 
     fn measure(
         mut self,
-        load: &LoadPlan,
         servers: Option<&Processes>,
         watch: &mut dyn FnMut(RunStage),
     ) -> Result<Report, LoadError> {
@@ -162,13 +152,14 @@ impl WorkerPool {
         let start = Instant::now();
         let warmed = self.job.signals.answered();
         self.job.signals.count();
-        let end = match load.extent {
+        let extent = self.job.load.extent;
+        let end = match extent {
             RunLength::Duration(duration) => Some(start + duration),
             RunLength::Requests(_) => None,
         };
         self.wait(end, |answered| {
             let answered = answered.saturating_sub(warmed);
-            watch(stage("measuring", load.extent.part(start.elapsed(), answered), answered));
+            watch(stage("measuring", extent.part(start.elapsed(), answered), answered));
         })?;
         let seconds = start.elapsed().as_secs_f64();
         let after = costs();
@@ -199,14 +190,12 @@ impl WorkerPool {
         mut report_progress: impl FnMut(u64),
     ) -> Result<(), LoadError> {
         while self.running > 0 {
-            let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-            if left.is_some_and(|left| left.is_zero()) {
+            let left =
+                until.map_or(Duration::MAX, |end| end.saturating_duration_since(Instant::now()));
+            if left.is_zero() {
                 break;
             }
-            match self
-                .ended
-                .recv_timeout(left.map_or(PROGRESS_INTERVAL, |left| left.min(PROGRESS_INTERVAL)))
-            {
+            match self.ended.recv_timeout(left.min(PROGRESS_INTERVAL)) {
                 Ok(stats) => {
                     self.stats.add(stats?);
                     self.running -= 1;

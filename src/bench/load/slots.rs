@@ -37,7 +37,7 @@ impl RedisSlots {
         // The cluster bus port, and possibly a host name, follow the address.
         let address = address.split('@').next().unwrap_or_default();
         let server = self.servers.len();
-        self.servers.push(address.parse().map_err(|reason| format!("{reason}"))?);
+        self.servers.push(address.parse()?);
         // A slot in brackets is migrating or being imported; its current primary lists it without
         // brackets.
         for range in ranges.iter().filter(|range| !range.starts_with('[')) {

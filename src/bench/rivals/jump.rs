@@ -16,12 +16,10 @@ use std::hash::BuildHasher;
 use std::iter;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "jump",
     origin: "jumphash 0.1.9",
     hash: "xxh3",
     shared_state: SharedState::Changes,
-    parameters: &[],
-    build: |setup| Ok(Box::new(Jump::new(setup, Vec::new())?)),
+    ..Algorithm::new("jump", |setup| Ok(Box::new(Jump::new(setup, Vec::new())?)))
 };
 
 struct Jump {

@@ -6,18 +6,15 @@
 
 use super::fit;
 use super::walk::NodeZones;
-use crate::placement::{Algorithm, Placement, Setup, SharedState, key_hash};
+use crate::placement::{Algorithm, Placement, Setup, key_hash};
 use crate::tuning::Parameter;
 use md5::{Digest, Md5};
 use ringcached_ring::Node;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "ketama",
     origin: "libketama, 2007",
     hash: "MD5",
-    shared_state: SharedState::Nodes,
-    parameters: &[],
-    build: |setup| Ok(Box::new(standard(setup)?)),
+    ..Algorithm::new("ketama", |setup| Ok(Box::new(standard(setup)?)))
 };
 
 pub(super) const TUNED: Algorithm = Algorithm {

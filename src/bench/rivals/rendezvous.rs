@@ -8,17 +8,14 @@
 //! the best nodes of each weight. Copies go to the best nodes of different zones.
 
 use super::fit;
-use crate::placement::{Algorithm, Placement, Setup, SharedState, key_hash};
+use crate::placement::{Algorithm, Placement, Setup, key_hash};
 use ringcached_ring::{COPIES_MAX, Node};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "rendezvous",
     origin: "Thaler and Ravishankar, 1998",
     hash: "xxh3",
-    shared_state: SharedState::Nodes,
-    parameters: &[],
-    build: |setup| Ok(Box::new(Rendezvous::new(setup)?)),
+    ..Algorithm::new("rendezvous", |setup| Ok(Box::new(Rendezvous::new(setup)?)))
 };
 
 /// A bid is a score with an index in these bits, so that keeping the best ones takes no branch to

@@ -211,11 +211,10 @@ impl RingBenchArgs {
             })?,
             None => Keys::draw(self.dist, self.keys, self.seed),
         };
-        let scenarios = self.scenario.clone();
         Ok(Conditions {
             repetition: Repetition::of(&keys),
             keys,
-            scenarios,
+            scenarios: self.scenario.clone(),
             clusters: self.repeat,
             changes: self.changes.into(),
             rounds: self.rounds.into(),
@@ -253,7 +252,7 @@ fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
     if path == Path::new("-") {
         return key_file::read(io::stdin().lock(), limits);
     }
-    key_file::read(BufReader::new(File::open(path).map_err(KeyFileError::Io)?), limits)
+    key_file::read(BufReader::new(File::open(path)?), limits)
 }
 
 fn file_name(path: &Path) -> String {

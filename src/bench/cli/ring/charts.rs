@@ -133,7 +133,7 @@ fn load(report: &RingBenchReport) -> Option<String> {
     let subtitle = format!(
         "{}. {}, on one cluster of {}. Each dot is a node, and the band is the noise floor.",
         report.kind(),
-        report.keys(),
+        report.keys,
         counted(nodes, "node")
     );
     let mut slide = Slide::new("How evenly the load is spread", &subtitle);
@@ -220,7 +220,7 @@ fn by_size(report: &RingBenchReport, figure: Figure, title: &str, y: Axis) -> Op
     }
     // Lookups are timed on the first cluster only.
     let conditions = match figure {
-        Figure::LookupNs => format!("{}.", report.keys()),
+        Figure::LookupNs => format!("{}.", report.keys),
         _ => report.conditions(),
     };
     let better = if figure == Figure::EmptiestNode { "Higher" } else { "Lower" };

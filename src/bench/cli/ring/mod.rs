@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Measures all cases, prints and draws the results, and evaluates the checks.
 pub(crate) fn run(args: &RingBenchArgs, added: &[Algorithm]) -> Result<Exit, CliError> {
-    check::refuse_unknown(&args.check, &Figure::ALL.map(Figure::name))?;
+    check::refuse_unknown(&args.check, &Figure::all().map(Figure::name).collect::<Vec<_>>())?;
     let cases = args.cases(added)?;
     let conditions = args.conditions()?;
     let rows = measure(&cases, &conditions);
@@ -79,7 +79,7 @@ fn measure(cases: &[Case], conditions: &Conditions) -> Vec<Row> {
 fn judge(checks: &[Check], reports: &[RingBenchReport]) -> Result<Exit, CliError> {
     let mut exit = Exit::Ok;
     for check in checks {
-        let figure = Figure::ALL.into_iter().find(|figure| figure.name() == check.name());
+        let figure = Figure::all().find(|figure| figure.name() == check.name());
         let rows =
             reports.iter().flat_map(|report| report.rows().iter().map(move |row| (report, row)));
         let values = rows.filter_map(|(report, row)| Some((report, row, row.figure(figure?)?)));

@@ -29,7 +29,7 @@ const HEADLINE_FIGURES: [Figure; 10] = [
 pub(super) struct RingBenchReport<'a> {
     /// At least one, from the smallest cluster to the largest.
     rows: &'a [Row],
-    keys: &'a str,
+    pub(super) keys: &'a str,
     conditions: &'a Conditions,
     /// The parameters that the user gave several values.
     varied: Vec<Parameter>,
@@ -72,10 +72,6 @@ impl<'a> RingBenchReport<'a> {
             "" => name.to_owned(),
             settings => format!("{name} ({settings})"),
         }
-    }
-
-    pub(super) fn keys(&self) -> &str {
-        self.keys
     }
 
     /// Says what was measured, in a sentence.
@@ -152,10 +148,9 @@ impl<'a> RingBenchReport<'a> {
         let mut lines = table.lines(format, usize::MAX).into_iter();
         writeln!(out, "With {}:\n\n{}", self.kind(), lines.next().unwrap_or_default())?;
         for rows in sizes {
-            lines
-                .by_ref()
-                .take(rows.len() + floor_lines)
-                .try_for_each(|line| writeln!(out, "{line}"))?;
+            for line in lines.by_ref().take(rows.len() + floor_lines) {
+                writeln!(out, "{line}")?;
+            }
             writeln!(out)?;
         }
         let contestant = |row| Contestant { label: self.label(row), row };
@@ -273,7 +268,7 @@ pub(super) fn full_table(rows: &[Row], format: Format) -> TextTable {
     }
     table.numbers("fullest_floor", |row| row.floor.fullest, Figure::FullestNode.format());
     table.numbers("emptiest_floor", |row| row.floor.emptiest, Figure::EmptiestNode.format());
-    for figure in Figure::ALL {
+    for figure in Figure::all() {
         // Programs get the same columns from every run.
         if !format.is_for_people() || is_measured(rows, figure) {
             table

@@ -2,22 +2,18 @@
 //! allocates another one for the key.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Placement, Setup, SharedState};
+use crate::placement::{Algorithm, Placement, Setup};
 use crate::rivals::fit;
 use crate::tuning::Parameter;
 use conhash::{ConsistentHash, Node};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "conhash",
     origin: "conhash 0.5.1",
     hash: "xxh3 (default MD5)",
-    shared_state: SharedState::Nodes,
     parameters: &[Parameter::Vnodes],
-    build: |setup| Ok(Box::new(ConhashRing(ring(setup)?))),
+    ..Algorithm::new("conhash", |setup| Ok(Box::new(ring(setup)?)))
 };
-
-struct ConhashRing(ConsistentHash<HashedMember>);
 
 impl Node for HashedMember {
     fn name(&self) -> String {
@@ -30,15 +26,15 @@ fn ring(setup: &Setup) -> Result<ConsistentHash<HashedMember>, String> {
     fit::points(setup, vnodes)?;
     // The hash is a plain function without a seed, so the node names contain the seed.
     let mut ring = ConsistentHash::with_hash(|bytes| xxh3_64(bytes).to_be_bytes().to_vec());
-    for (member, weight) in members(setup)? {
+    for (member, weight) in members(setup) {
         ring.add(&member, (vnodes * weight) as usize);
     }
     Ok(ring)
 }
 
-impl Placement for ConhashRing {
+impl Placement for ConsistentHash<HashedMember> {
     #[inline]
     fn primary(&self, key: &[u8]) -> u16 {
-        self.0.get(key).expect("the ring has points").index
+        self.get(key).expect("the ring has points").index
     }
 }

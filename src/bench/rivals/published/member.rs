@@ -1,7 +1,6 @@
 //! A node as the crates see it: a name to hash and an index to return.
 
 use crate::placement::Setup;
-use crate::rivals::fit;
 use std::hash::{Hash, Hasher};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -29,12 +28,8 @@ pub(super) struct Vnode {
 }
 
 /// All nodes with their weights.
-pub(super) fn members(setup: &Setup) -> Result<Vec<(HashedMember, u32)>, String> {
-    fit::nodes(setup)?;
-    let seed = setup.layout.seed;
-    let name = |id: u64| xxh3_64_with_seed(&id.to_le_bytes(), seed);
+pub(super) fn members(setup: &Setup) -> impl Iterator<Item = (HashedMember, u32)> {
+    let name = |id: u64| xxh3_64_with_seed(&id.to_le_bytes(), setup.seed());
     let nodes = setup.nodes.iter().zip(0_u16..);
-    Ok(nodes
-        .map(|(node, index)| (HashedMember { name: name(node.id.0), index }, node.weight))
-        .collect())
+    nodes.map(move |(node, index)| (HashedMember { name: name(node.id.0), index }, node.weight))
 }

@@ -4,7 +4,7 @@
 //! rings with very many points a change may therefore move a key between two unchanged nodes.
 
 use super::member::{HashedMember, members};
-use crate::placement::{Algorithm, Placement, Setup, SharedState};
+use crate::placement::{Algorithm, Placement, Setup};
 use crate::rivals::fit;
 use crate::rivals::walk::NodeZones;
 use crate::tuning::Parameter;
@@ -13,12 +13,11 @@ use std::iter;
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 
 pub(super) const ALGORITHM: Algorithm = Algorithm {
-    name: "pingora-ketama",
     origin: "pingora-ketama 0.9.1",
     hash: "crc32",
-    shared_state: SharedState::Nodes,
-    parameters: &[],
-    build: |setup| Ok(Box::new(Pingora::new(setup, Version::V1, DEFAULT_POINT_MULTIPLE)?)),
+    ..Algorithm::new("pingora-ketama", |setup| {
+        Ok(Box::new(Pingora::new(setup, Version::V1, DEFAULT_POINT_MULTIPLE)?))
+    })
 };
 
 pub(super) const ALGORITHM_V2: Algorithm = Algorithm {
@@ -40,10 +39,9 @@ struct Pingora {
 impl Pingora {
     fn new(setup: &Setup, version: Version, per_weight: u32) -> Result<Self, String> {
         fit::points(setup, per_weight)?;
-        let members = members(setup)?;
         let buckets: Vec<_> =
-            members.iter().map(|(member, weight)| Bucket::new(address(member), *weight)).collect();
-        let weight: u32 = members.iter().map(|(_, weight)| weight).sum();
+            members(setup).map(|(member, weight)| Bucket::new(address(&member), weight)).collect();
+        let weight: u32 = setup.nodes.iter().map(|node| node.weight).sum();
         let points = (weight * per_weight) as usize;
         let ring = Continuum::new_with_version(&buckets, version);
         Ok(Self { ring, zones: NodeZones::new(&setup.nodes), points })
