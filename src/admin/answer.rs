@@ -1,6 +1,6 @@
 //! Builds responses: JSON with a schema version.
 
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use ringcached_report::Versioned;
@@ -33,12 +33,6 @@ pub(super) fn json(status: StatusCode, body: &impl Serialize) -> Response {
 
 pub(super) fn refusal(status: StatusCode, error: &str) -> Response {
     json(status, &ErrorBody { error })
-}
-
-/// The response to a request without a valid token.
-pub(super) fn unauthorized(error: &str) -> Response {
-    let challenge = [(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))];
-    (challenge, refusal(StatusCode::UNAUTHORIZED, error)).into_response()
 }
 
 pub(super) async fn method_not_allowed() -> Response {

@@ -11,7 +11,7 @@ use super::token::{AdminTokens, CHALLENGE_HEADER, Challenge, Token, TokenScope};
 use axum::Extension;
 use axum::body::HttpBody;
 use axum::extract::{Request, State};
-use axum::http::header::{AUTHORIZATION, HOST};
+use axum::http::header::{AUTHORIZATION, HOST, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
@@ -127,7 +127,8 @@ fn scope(access: &AdminAccess, request: &Request) -> Option<TokenScope> {
 
 /// Refuses a request without the token, and adds the challenge if the client asks for it.
 fn unauthorized(request: &Request) -> Response {
-    let mut response = answer::unauthorized(NO_TOKEN);
+    let mut response = answer::refusal(StatusCode::UNAUTHORIZED, NO_TOKEN);
+    response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     if request.headers().contains_key(CHALLENGE_HEADER)
         && let Some(challenge) = challenge(request)
         && let Ok(challenge) = HeaderValue::from_str(challenge)
@@ -138,7 +139,7 @@ fn unauthorized(request: &Request) -> Response {
 }
 
 fn challenge(request: &Request) -> Option<&str> {
-    request.extensions().get::<Option<Challenge>>()?.as_ref().map(Challenge::text)
+    request.extensions().get::<Challenge>()?.0.as_deref()
 }
 
 fn is_signed(token: &Token, request: &Request) -> bool {

@@ -42,13 +42,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
-
-/// Milliseconds that a stopping node gives admin clients to read their replies.
-const ADMIN_CLOSE_MS: u64 = 250;
 
 /// State that all requests share.
 #[derive(Clone, Debug)]
@@ -137,8 +133,6 @@ impl Drop for Admin {
         }
     }
 }
-
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(ADMIN_CLOSE_MS);
 
 fn routes(state: AdminState) -> Router {
     Router::new()

@@ -8,9 +8,9 @@
 //! all places again. With this rule a probe keeps its place until many others have connected after
 //! it.
 
+use super::DrainReport;
 use super::caller::{AdminChannel, Caller};
 use super::token::{CHALLENGE_HEADER, Challenge};
-use super::{CLOSE_TIMEOUT, DrainReport};
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Request};
 use axum::{Extension, Router};
@@ -20,7 +20,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use ringcached_connections::{ACCEPT_PAUSE_MS, SpareDescriptor};
-use ringcached_credentials::{Tls, certificate_names};
+use ringcached_credentials::{Tls, certificate_names, random_hex};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -53,6 +53,9 @@ pub const ADMIN_REQUEST_MS: u64 = 10_000;
 /// Maximum milliseconds that one admin request waits for the end of a drain, or for new events. It
 /// is well below [`ADMIN_REQUEST_MS`]; a client that waits longer sends another request.
 pub const ADMIN_WAIT_MS: u64 = 5000;
+
+/// How long a stopping node gives admin clients to read their replies.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The first byte of a TLS handshake, with which no HTTP request begins.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -161,7 +164,7 @@ async fn answer(
     routes: Router,
     request_received: RequestReceived,
 ) -> io::Result<()> {
-    let service = TowerToHyperService::new(routes.layer(Extension(Challenge::random())));
+    let service = TowerToHyperService::new(routes.layer(Extension(Challenge(random_hex::<16>()))));
     let service = service_fn(move |mut request: Request<Incoming>| {
         request_received.set();
         let caller = Caller::new(from, channel.clone(), request.headers());

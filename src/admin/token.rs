@@ -5,8 +5,7 @@
 //! its own challenge and ends after the signed request, so a signature works once.
 
 use ring::hmac;
-use ring::rand::{SecureRandom, SystemRandom};
-use ringcached_credentials::{Keyring, Secret};
+use ringcached_credentials::{Keyring, Secret, hex};
 use std::fmt;
 use subtle::ConstantTimeEq;
 
@@ -109,27 +108,10 @@ impl Token {
     }
 }
 
-/// The random text that a signed request on one connection has to include.
+/// The random text that a signed request on one connection has to include. None if the machine has no
+/// random numbers.
 #[derive(Clone, Debug)]
-pub(super) struct Challenge(String);
-
-impl Challenge {
-    /// `None` if the machine has no random numbers.
-    pub(super) fn random() -> Option<Self> {
-        let mut bytes = [0; 16];
-        SystemRandom::new().fill(&mut bytes).ok()?;
-        Some(Self(hex(&bytes)))
-    }
-
-    pub(super) fn text(&self) -> &str {
-        &self.0
-    }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
-}
+pub(super) struct Challenge(pub(super) Option<String>);
 
 #[cfg(test)]
 mod tests {

@@ -11,11 +11,10 @@
 //!
 //! Any other text is taken as a secret without a seed, so that any password generator can make one.
 
-use crate::secret::{Secret, is_public};
-use ring::rand::{SecureRandom, SystemRandom};
+use crate::secret::{Secret, is_public, random_hex};
 use ringcached_cluster::{HeldSecrets, SecretId};
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -132,12 +131,7 @@ fn named_value(line: &str) -> Option<(&str, &str)> {
 
 /// 256 random bits in hexadecimal.
 fn random_text() -> Result<String, SecretError> {
-    let mut bytes = [0; 32];
-    SystemRandom::new().fill(&mut bytes).map_err(|_| SecretError::NoRandomness)?;
-    Ok(bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    }))
+    random_hex::<32>().ok_or(SecretError::NoRandomness)
 }
 
 impl fmt::Display for KeyringText {

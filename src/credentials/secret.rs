@@ -4,6 +4,7 @@
 //! certificates that the other nodes trust, and write gossip that they accept.
 
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
+use ring::rand::{SecureRandom, SystemRandom};
 use ringcached_cluster::SecretId;
 use ringcached_ring::NodeId;
 use ringcached_wire::NodeGeneration;
@@ -113,6 +114,21 @@ impl Secret {
         expanded.and_then(|okm| okm.fill(&mut key)).expect("few bytes and a fitting length");
         key
     }
+}
+
+/// Bytes in lowercase hexadecimal.
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    let digit = |digit: u8| char::from(b"0123456789abcdef"[usize::from(digit)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
+/// Draws `BYTES` random bytes, in hexadecimal. None if the machine has no random numbers.
+#[must_use]
+pub fn random_hex<const BYTES: usize>() -> Option<String> {
+    let mut bytes = [0; BYTES];
+    SystemRandom::new().fill(&mut bytes).ok()?;
+    Some(hex(&bytes))
 }
 
 /// Whether every user of this machine can read or change a file with a secret.

@@ -157,9 +157,9 @@ impl Current {
         let own = Arc::new(own_certificates(files)?);
         let roots = client_roots(files.client_ca.as_deref())?;
         let config = |clients| -> Result<_, TlsError> {
-            let verifier = client_verifier(&roots, clients).map_err(|error| refused(&error))?;
+            let verifier = client_verifier(&roots, clients).map_err(refused)?;
             let config = server_config(files.oldest, verifier, &own);
-            config.map(Arc::new).map_err(|error| refused(&error))
+            config.map(Arc::new).map_err(refused)
         };
         let configs = [
             config(ClientCertificates::Ignored)?,
@@ -256,9 +256,8 @@ fn own_certificates(files: &TlsFiles) -> Result<CertifiedKey, TlsError> {
 fn client_roots(path: Option<&Path>) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     let Some(path) = path else {
-        let unused_ca = rcgen::generate_simple_self_signed([]);
-        let unused_ca = unused_ca.map_err(|error| TlsError::Refused(error.to_string()))?;
-        roots.add(unused_ca.cert.der().clone()).map_err(|error| refused(&error))?;
+        let unused_ca = rcgen::generate_simple_self_signed([]).map_err(refused)?;
+        roots.add(unused_ca.cert.der().clone()).map_err(refused)?;
         return Ok(roots.into());
     };
     for certificate in certificates(path)? {
@@ -271,9 +270,7 @@ fn client_verifier(
     roots: &Arc<RootCertStore>,
     clients: ClientCertificates,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let roots = Arc::clone(roots);
-    let provider = crypto_provider();
-    let builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider());
     match clients {
         ClientCertificates::Ignored => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientCertificates::Requested => builder.allow_unauthenticated().build(),
@@ -307,7 +304,7 @@ impl ClientFiles {
     pub fn open_with_pin(&self, pinned: &Path) -> Result<ClientConfig, TlsError> {
         let roots = self.roots()?;
         let verifier = PinnedVerifier::new(certificates(pinned)?.remove(0), Arc::clone(&roots));
-        let verifier = verifier.map_err(|error| refused(&error))?;
+        let verifier = verifier.map_err(refused)?;
         let mut config = self.config(roots)?;
         config.dangerous().set_certificate_verifier(Arc::new(verifier));
         Ok(config)
@@ -324,12 +321,11 @@ impl ClientFiles {
 
     fn config(&self, roots: Arc<RootCertStore>) -> Result<ClientConfig, TlsError> {
         let builder = ClientConfig::builder_with_provider(crypto_provider());
-        let builder =
-            builder.with_safe_default_protocol_versions().map_err(|error| refused(&error))?;
+        let builder = builder.with_safe_default_protocol_versions().map_err(refused)?;
         let builder = builder.with_root_certificates(roots);
         let Some((chain, key)) = &self.own else { return Ok(builder.with_no_client_auth()) };
         let own = builder.with_client_auth_cert(certificates(chain)?, private_key(key)?);
-        own.map_err(|error| refused(&error))
+        own.map_err(refused)
     }
 }
 
@@ -364,19 +360,17 @@ pub fn is_tls_violation(error: &io::Error) -> bool {
 
 /// Reads a file, up to a length that no valid file exceeds.
 fn bytes(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let read = |path: &Path| -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        File::open(path)?.take(SECRETS_FILE_BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(bytes)
-    };
-    read(path).map_err(|error| file_error(path, &error))
+    let mut bytes = Vec::new();
+    let read =
+        File::open(path).and_then(|file| file.take(SECRETS_FILE_BYTES_MAX).read_to_end(&mut bytes));
+    read.map(|_| bytes).map_err(|error| file_error(path, &error))
 }
 
 fn file_error(path: &Path, reason: &dyn fmt::Display) -> TlsError {
     TlsError::File { path: path.to_owned(), reason: reason.to_string() }
 }
 
-fn refused(reason: &dyn fmt::Display) -> TlsError {
+fn refused(reason: impl fmt::Display) -> TlsError {
     TlsError::Refused(reason.to_string())
 }
 

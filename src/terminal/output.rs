@@ -125,9 +125,7 @@ fn cut(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }
-    let ends = (0..=bytes_max - '…'.len_utf8()).rev();
-    let end = ends.into_iter().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
-    format!("{}…", &text[..end])
+    format!("{}…", &text[..text.floor_char_boundary(bytes_max - '…'.len_utf8())])
 }
 
 /// Space between two columns.
@@ -277,16 +275,14 @@ impl<'a, T> TableBuilder<'a, T> {
 
     /// Adds a column of any cells.
     pub fn cells(&mut self, name: &'static str, cell: impl Fn(&'a T) -> Cell) -> &mut Column {
-        let last = self.columns.len();
-        self.columns.push(Column {
+        self.columns.push_mut(Column {
             name,
             heading: name.replace('_', " ").to_uppercase(),
             align: Align::Left,
             audience: Audience::Everyone,
             dispensability: 0,
             cells: self.rows.iter().map(cell).collect(),
-        });
-        &mut self.columns[last]
+        })
     }
 
     /// The table with the columns that were added.

@@ -4,6 +4,7 @@
 use super::GateClient;
 use crate::{ActiveUser, LoginResult, OperatorLogin, Users};
 use ringcached_connections::Output;
+use ringcached_credentials::random_hex;
 use ringcached_protocol::memcache::binary::{BinaryRequest, Header, Status, reply as binary};
 use ringcached_protocol::memcache::text::{claimed_body, operator_login, reply};
 use ringcached_protocol::memcache::{Step, Tokens, line_of};
@@ -89,11 +90,11 @@ impl Login {
             if let Some((name, password)) = credentials(body) {
                 if password.is_empty()
                     && operator_named(&client, name).is_some()
-                    && let Some(challenge) = OperatorLogin::new_challenge()
+                    && let Some(challenge) = random_hex::<16>()
                 {
                     let line = format!("{}{challenge}\r\n", operator_login::CHALLENGE);
                     out.bytes().extend_from_slice(line.as_bytes());
-                    self.challenge = Some(challenge);
+                    self.challenge = Some(challenge.into());
                     return Step::Done(used + len);
                 }
                 self.check_password(client, name, password, None);

@@ -186,13 +186,8 @@ impl Users {
         let is_same = |active: &&Arc<ActiveUser>| {
             active.user.name == old.user.name && active.user.password == old.user.password
         };
-        self.0
-            .list
-            .load()
-            .iter()
-            .find(is_same)
-            .filter(|active| active.user.password.is_some())
-            .cloned()
+        let list = self.0.list.load();
+        list.iter().find(is_same).filter(|active| active.user.password.is_some()).cloned()
     }
 
     /// The user of a client that shows a certificate with these names, and else the default user, if

@@ -4,7 +4,6 @@
 use super::rights::Rights;
 use super::{ActiveUser, User};
 use ring::hmac;
-use ring::rand::{SystemRandom, generate};
 use ringcached_credentials::{Keyring, Secret};
 use ringcached_protocol::memcache::text::operator_login::USER;
 use std::sync::Arc;
@@ -24,14 +23,8 @@ impl OperatorLogin {
         Self { keyring, user: ActiveUser::new(user, key) }
     }
 
-    /// A random text for a single attempt. None if the system has no random numbers.
-    #[must_use]
-    pub fn new_challenge() -> Option<Box<str>> {
-        let bytes = generate(&SystemRandom::new()).ok()?.expose();
-        Some(format!("{:032x}", u128::from_be_bytes(bytes)).into())
-    }
-
-    /// The operator, if a secret that the node accepts has signed the challenge.
+    /// The operator, if a secret that the node accepts has signed the challenge, which must be random and
+    /// serve a single attempt.
     #[must_use]
     pub fn log_in(&self, challenge: &str, signature: &[u8]) -> Option<Arc<ActiveUser>> {
         let has_signed =

@@ -86,12 +86,12 @@ impl MembershipLog {
 }
 
 fn is_serving(member: &MemberReport) -> bool {
-    member.health != "down" && member.phase.as_deref() == Some("serving")
+    !member.is_down() && member.phase.as_deref() == Some("serving")
 }
 
 /// None while the node is joining or leaving, because the outcome is still open.
 fn last_seen(member: &MemberReport) -> Option<LastSeen> {
-    if member.health == "down" {
+    if member.is_down() {
         Some(LastSeen::Away)
     } else {
         is_serving(member).then_some(LastSeen::Up { generation: member.generation })

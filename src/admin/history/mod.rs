@@ -80,7 +80,7 @@ impl History {
         self.day.add(point, weight);
         self.membership.record(report, now_ms);
         self.events.record(report);
-        let live = report.members.iter().filter(|member| member.health != "down").count();
+        let live = report.members.iter().filter(|member| !member.is_down()).count();
         self.interval_ms = INTERVAL_MIN_MS.max(live as u64 * INTERVAL_PER_NODE_MS);
         self.recorded_ms = Some(now_ms);
     }

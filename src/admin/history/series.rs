@@ -131,7 +131,7 @@ impl HistoryPoint {
             time_ms,
             follows_gap: false,
             health: report.health,
-            nodes_up: members().filter(|member| member.health != "down").count(),
+            nodes_up: members().filter(|member| !member.is_down()).count(),
             nodes_down: members().filter(|member| member.state == MemberState::Down).count(),
             requests_per_s: traffic.requests_per_s,
             errors_per_s: traffic.errors_per_s,
