@@ -1,6 +1,7 @@
 //! `demo`: runs a cluster and a proxy with traffic on this machine, and lets the user kill and add nodes.
 
 mod nodes;
+mod process;
 mod proxy;
 mod screen;
 mod traffic;
@@ -8,7 +9,7 @@ mod traffic;
 use crate::operator::Operator;
 use crate::operator::status::verdict;
 use clap::{Args, value_parser};
-use nodes::{DemoNodes, NODES_MAX, NodeChange};
+use nodes::{DemoNodes, NODES_MAX, NodeAddresses, NodeChange};
 use proxy::DemoProxy;
 use ringcached_report::{ClusterReport, Health};
 use ringcached_ring::COPIES_MAX;
@@ -152,7 +153,12 @@ impl Demo {
 
     fn check_processes(&mut self) -> Result<(), CliError> {
         while let Some(change) = self.nodes.poll() {
-            self.screen.event(&change.to_string());
+            self.screen.event(&match change {
+                NodeChange::Serving { name, addresses: NodeAddresses { client, pid, .. } } => {
+                    format!("{name} has its keys and serves at {client} (pid {pid}).")
+                }
+                NodeChange::Ended(how) => how,
+            });
         }
         if self.nodes.is_empty() { Err(no_nodes()) } else { self.proxy.check() }
     }
@@ -202,7 +208,7 @@ async fn started(nodes: &mut DemoNodes) -> Result<String, CliError> {
             Some(NodeChange::Serving { name, addresses }) => {
                 return Ok(format!("{name}  clients {}  pid {}", addresses.client, addresses.pid));
             }
-            Some(change) => return Err(CliError::failed(change)),
+            Some(NodeChange::Ended(how)) => return Err(CliError::failed(how)),
             None => sleep(TICK).await,
         }
     }

@@ -1,13 +1,11 @@
 //! The processes of the demo: starts, kills and watches them. It knows nothing about their keys.
 
-use crate::environment::VARIABLE_PREFIX;
+use super::process::DemoProcess;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{Path, PathBuf};
-use std::process::{self, Child, Command, ExitStatus, Stdio};
+use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
-use std::{env, fmt, fs, io};
+use std::{io, process};
 use tempfile::TempDir;
 
 /// A limit for someone who holds down a key, because each node is a process with its own memory.
@@ -22,6 +20,8 @@ const NODE_FLAGS: &str =
     "-t 2 --peer-listen 127.0.0.1:0 --profile local --grace 5s --on-sigterm drain";
 
 /// The nodes of the demo. Dropping this kills them and deletes their files.
+///
+/// If it can't do what the user asks for, nothing changes, and the error says why.
 pub(super) struct DemoNodes {
     memory_mb: u32,
     copies: u8,
@@ -46,19 +46,12 @@ pub(super) struct NodeAddresses {
 /// Something that has happened to a node.
 #[derive(Debug)]
 pub(super) enum NodeChange {
-    Serving { name: String, addresses: NodeAddresses },
-    FailedToStart { name: String, last_words: String },
-    Left { name: String },
-    Died { name: String, status: ExitStatus },
-}
-
-/// Why the demo can't do what the user asked for. Nothing has changed.
-#[derive(Debug)]
-pub(super) enum DemoRefusal {
-    LastNode,
-    NoDeadNode,
-    TooManyNodes,
-    Io(io::Error),
+    Serving {
+        name: String,
+        addresses: NodeAddresses,
+    },
+    /// Its process has ended. The sentence tells the user how.
+    Ended(String),
 }
 
 impl DemoNodes {
@@ -77,7 +70,7 @@ impl DemoNodes {
     }
 
     /// Starts a new node and returns its name. [`Self::poll`] reports when it serves.
-    pub(super) fn add(&mut self) -> Result<String, DemoRefusal> {
+    pub(super) fn add(&mut self) -> io::Result<String> {
         let name = format!("demo-{}", self.names_used + 1);
         self.start(&name)?;
         self.names_used += 1;
@@ -85,108 +78,85 @@ impl DemoNodes {
     }
 
     /// Starts the node that died last, and returns its name.
-    pub(super) fn restart(&mut self) -> Result<String, DemoRefusal> {
-        let name = self.dead.last().ok_or(DemoRefusal::NoDeadNode)?.clone();
+    pub(super) fn restart(&mut self) -> io::Result<String> {
+        let refusal = || io::Error::other("no node is dead; press k to kill one");
+        let name = self.dead.last().ok_or_else(refusal)?.clone();
         self.start(&name)?;
         self.dead.pop();
         Ok(name)
     }
 
     /// Kills the newest node and returns its name.
-    pub(super) fn kill(&mut self) -> Result<String, DemoRefusal> {
+    pub(super) fn kill(&mut self) -> io::Result<String> {
         self.stop_newest(Signal::KILL)
     }
 
     /// Tells the newest node to hand over its keys and leave, and returns its name.
-    pub(super) fn drain(&mut self) -> Result<String, DemoRefusal> {
+    pub(super) fn drain(&mut self) -> io::Result<String> {
         self.stop_newest(Signal::TERM)
     }
 
     /// The next change that hasn't been reported yet.
     pub(super) fn poll(&mut self) -> Option<NodeChange> {
-        let exited = |(at, node): (usize, &mut DemoNode)| Some((at, node.child.try_wait().ok()??));
+        let exited =
+            |(at, node): (usize, &mut DemoNode)| Some((at, node.process.child.try_wait().ok()??));
         let Some((at, status)) = self.running.iter_mut().enumerate().find_map(exited) else {
             return self.running.iter_mut().find_map(DemoNode::poll_start);
         };
-        let node = self.running.remove(at);
-        let name = node.name.clone();
-        if status.success() {
-            return Some(NodeChange::Left { name });
+        let DemoNode { name, process, state } = self.running.remove(at);
+        if !status.success() {
+            self.dead.push(name.clone());
         }
-        self.dead.push(name.clone());
-        Some(match node.state {
-            DemoNodeState::Starting(_) => {
-                let last_words = last_log_line(&node.ready_file.with_extension("log"));
-                NodeChange::FailedToStart { name, last_words }
-            }
-            _ => NodeChange::Died { name, status },
-        })
+        Some(NodeChange::Ended(if status.success() {
+            format!("{name} has handed over its keys and stopped.")
+        } else if matches!(state, DemoNodeState::Starting(_)) {
+            format!("{name} failed to start: {}", process.last_log_line())
+        } else if status.signal() == Some(Signal::KILL.as_raw()) {
+            format!("{name} is dead. Press r to restart it.")
+        } else {
+            format!("{name} has crashed ({status}).")
+        }))
     }
 
     /// The oldest node is never stopped, because the user has its console open.
-    fn stop_newest(&mut self, signal: Signal) -> Result<String, DemoRefusal> {
+    fn stop_newest(&mut self, signal: Signal) -> io::Result<String> {
         let serving = self.running.iter_mut().filter(|node| node.addresses().is_some());
-        let node = serving.skip(1).last().ok_or(DemoRefusal::LastNode)?;
-        kill_process(Pid::from_child(&node.child), signal).map_err(io::Error::from)?;
+        let refusal = || io::Error::other("the last node has to stay; press a to add another");
+        let node = serving.skip(1).last().ok_or_else(refusal)?;
+        kill_process(Pid::from_child(&node.process.child), signal)?;
         node.state = DemoNodeState::Stopping;
         Ok(node.name.clone())
     }
 
-    fn start(&mut self, name: &str) -> Result<(), DemoRefusal> {
+    fn start(&mut self, name: &str) -> io::Result<()> {
         if self.running.len() >= NODES_MAX {
-            return Err(DemoRefusal::TooManyNodes);
+            return Err(io::Error::other(format!("the demo runs at most {NODES_MAX} nodes")));
         }
-        let ready_file = self.directory.path().join(name);
-        // A node that was killed has left its ready file behind.
-        let _ = fs::remove_file(&ready_file);
-        let log = fs::File::create(ready_file.with_extension("log"))?;
-        let mut command = self.command(name)?;
-        let child = command.arg("--ready-file").arg(&ready_file).stderr(log).spawn()?;
+        let process = DemoProcess::start(&self.arguments(name), self.directory.path().join(name))?;
         let state = DemoNodeState::Starting(Instant::now());
-        self.running.push(DemoNode { name: name.to_owned(), child, ready_file, state });
+        self.running.push(DemoNode { name: name.to_owned(), process, state });
         Ok(())
     }
 
-    fn command(&self, name: &str) -> io::Result<Command> {
-        let mut command = own_program()?;
-        command.args(NODE_FLAGS.split(' '));
-        command.args(["-m", &self.memory_mb.to_string(), "--copies", &self.copies.to_string()]);
-        // A name of its own keeps the demo apart from other clusters on this machine.
-        command.args(["--cluster", &format!("demo-{}", process::id()), "--node-id", name]);
+    fn arguments(&self, name: &str) -> String {
+        let mut arguments = vec![
+            format!("{NODE_FLAGS} -m {} --copies {}", self.memory_mb, self.copies),
+            // A name of its own keeps the demo apart from other clusters on this machine.
+            format!("--cluster demo-{} --node-id {name}", process::id()),
+        ];
         if !self.running.is_empty() {
             // The user may kill this node. The next server to start would take over a default port,
             // and with it some of the demo's requests.
-            command.args(["--port", "0"]);
+            arguments.push("--port 0".to_owned());
         }
-        for node in self.serving() {
-            command.args(["--join", &node.peer]);
-        }
-        Ok(command)
+        arguments.extend(self.serving().map(|node| format!("--join {}", node.peer)));
+        arguments.join(" ")
     }
-}
-
-/// A command that starts this program in the background.
-pub(super) fn own_program() -> io::Result<Command> {
-    let mut command = Command::new(env::current_exe()?);
-    // The environment may hold options that are meant for a real node.
-    let variables = env::vars_os().map(|(variable, _)| variable);
-    for variable in variables.filter(|name| name.to_string_lossy().starts_with(VARIABLE_PREFIX)) {
-        command.env_remove(variable);
-    }
-    // In a group of its own, the process doesn't get the Ctrl-C that is meant for the demo.
-    command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
-    Ok(command)
-}
-
-pub(super) fn last_log_line(log: &Path) -> String {
-    let log = fs::read_to_string(log).unwrap_or_default();
-    log.lines().last().unwrap_or("its log is empty").trim_start_matches("error: ").to_owned()
 }
 
 struct DemoNode {
     name: String,
-    child: Child,
-    ready_file: PathBuf,
+    process: DemoProcess,
     state: DemoNodeState,
 }
 
@@ -208,54 +178,10 @@ impl DemoNode {
         let DemoNodeState::Starting(since) = self.state else { return None };
         if since.elapsed() > START_TIMEOUT {
             // The next poll reports its exit.
-            let _ = self.child.kill();
+            let _ = self.process.child.kill();
         }
-        let addresses: NodeAddresses =
-            serde_json::from_slice(&fs::read(&self.ready_file).ok()?).ok()?;
+        let addresses: NodeAddresses = self.process.ready()?;
         self.state = DemoNodeState::Serving(addresses.clone());
         Some(NodeChange::Serving { name: self.name.clone(), addresses })
-    }
-}
-
-impl Drop for DemoNode {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-impl fmt::Display for NodeChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Serving { name, addresses: NodeAddresses { client, pid, .. } } => {
-                write!(f, "{name} has its keys and serves at {client} (pid {pid}).")
-            }
-            Self::FailedToStart { name, last_words } => {
-                write!(f, "{name} failed to start: {last_words}")
-            }
-            Self::Left { name } => write!(f, "{name} has handed over its keys and stopped."),
-            Self::Died { name, status } if status.signal() == Some(Signal::KILL.as_raw()) => {
-                write!(f, "{name} is dead. Press r to restart it.")
-            }
-            Self::Died { name, status } => write!(f, "{name} has crashed ({status})."),
-        }
-    }
-}
-
-impl From<io::Error> for DemoRefusal {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl fmt::Display for DemoRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::LastNode => f.write_str("the last node has to stay; press a to add another"),
-            Self::NoDeadNode => f.write_str("no node is dead; press k to kill one"),
-            Self::TooManyNodes => write!(f, "the demo runs at most {NODES_MAX} nodes"),
-            Self::Io(error) => error.fmt(f),
-        }
     }
 }

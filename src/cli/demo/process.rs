@@ -1,0 +1,53 @@
+//! A child process of the demo, which is a node or the proxy.
+
+use crate::environment::VARIABLE_PREFIX;
+use serde::de::DeserializeOwned;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::{env, fs, io};
+
+/// This program, running in the background. Dropping this kills it.
+pub(super) struct DemoProcess {
+    pub(super) child: Child,
+    /// The log is next to it.
+    ready_file: PathBuf,
+}
+
+impl DemoProcess {
+    /// `arguments` are separated by spaces.
+    pub(super) fn start(arguments: &str, ready_file: PathBuf) -> io::Result<Self> {
+        // A process that was killed has left its ready file behind.
+        let _ = fs::remove_file(&ready_file);
+        let log = fs::File::create(ready_file.with_extension("log"))?;
+        let mut command = Command::new(env::current_exe()?);
+        // The environment may hold options that are meant for a real node.
+        for (variable, _) in env::vars_os() {
+            if variable.to_string_lossy().starts_with(VARIABLE_PREFIX) {
+                command.env_remove(variable);
+            }
+        }
+        command.args(arguments.split(' ')).arg("--ready-file").arg(&ready_file);
+        // In a group of its own, the process doesn't get the Ctrl-C that is meant for the demo.
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).process_group(0);
+        Ok(Self { child: command.spawn()?, ready_file })
+    }
+
+    /// The content of the ready file, once the process has written it.
+    pub(super) fn ready<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&fs::read(&self.ready_file).ok()?).ok()
+    }
+
+    pub(super) fn last_log_line(&self) -> String {
+        let log = fs::read_to_string(self.ready_file.with_extension("log")).unwrap_or_default();
+        log.lines().last().unwrap_or("its log is empty").trim_start_matches("error: ").to_owned()
+    }
+}
+
+impl Drop for DemoProcess {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
