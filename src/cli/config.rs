@@ -7,8 +7,8 @@ use super::options;
 use super::serve::{self, ServeArgs};
 use clap::{Arg, ArgAction, Command, Subcommand};
 use ringcached_report::OptionReport;
+use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format, TableBuilder};
-use ringcached_terminal::{CliError, Exit};
 use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::PathBuf;
@@ -43,21 +43,17 @@ pub(super) enum ConfigCommand {
     Example,
 }
 
-pub(super) fn run(command: &ConfigCommand, parser: &Command) -> Result<Exit, CliError> {
+pub(super) fn run(command: &ConfigCommand, parser: &Command) -> Result<(), CliError> {
     match command {
         ConfigCommand::Show { running: true, admin, .. } => {
-            print(&operator::running_options(admin)?)?;
+            print(&operator::running_options(admin)?)
         }
-        ConfigCommand::Show { admin, node, .. } => show(parser, admin, node)?,
+        ConfigCommand::Show { admin, node, .. } => show(parser, admin, node),
         ConfigCommand::Check { file, admin } => {
-            check(parser, &admin.clone().checking(file.clone()))?;
+            check(parser, &admin.clone().checking(file.clone()))
         }
-        ConfigCommand::Example => {
-            let text = example(parser);
-            output::print(|out| out.write_all(text.as_bytes()))?;
-        }
+        ConfigCommand::Example => output::print(|out| out.write_all(example(parser).as_bytes())),
     }
-    Ok(Exit::Ok)
 }
 
 fn show(parser: &Command, admin: &AdminArgs, node: &[OsString]) -> Result<(), CliError> {

@@ -4,11 +4,11 @@
 
 use crate::terminal_mode::TerminalMode;
 use ringcached_node::{CREDENTIALS_BYTES_MAX, hash_password};
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use std::io::{self, BufRead, IsTerminal, Read, Stdin, Write};
 
 /// Prints the hash and nothing else.
-pub(super) fn run() -> Result<Exit, CliError> {
+pub(super) fn run() -> Result<(), CliError> {
     let stdin = io::stdin();
     let password = if stdin.is_terminal() {
         let _hidden = TerminalMode::hidden_input()
@@ -28,8 +28,7 @@ pub(super) fn run() -> Result<Exit, CliError> {
         _ => {}
     }
     let hash = hash_password(&password).map_err(CliError::failed)?;
-    output::print(|out| writeln!(out, "{hash}"))?;
-    Ok(Exit::Ok)
+    output::print(|out| writeln!(out, "{hash}"))
 }
 
 fn ask(what: &str, stdin: &Stdin) -> Result<Vec<u8>, CliError> {

@@ -75,7 +75,8 @@ enum CliCommand {
     /// Make a node reload its config file, secret and certificates, like SIGHUP
     Reload(operator::ReloadArgs),
     /// Show, pause or resume rebalancing
-    Rebalance(operator::RebalanceArgs),
+    #[command(subcommand)]
+    Rebalance(operator::RebalanceCommand),
     /// Show the keys with the most requests or the largest values
     #[command(name = "hotkeys")]
     HotKeys(operator::HotKeysArgs),
@@ -85,11 +86,11 @@ enum CliCommand {
     /// Print the events of all nodes as they happen
     Watch(operator::WatchArgs),
     /// Print the value of an item
-    Get(operator::GetArgs),
+    Get(operator::ItemArgs),
     /// Store an item
     Set(operator::SetArgs),
     /// Delete an item
-    Delete(operator::DeleteArgs),
+    Delete(operator::ItemArgs),
     /// List the keys of the whole cluster, or those with a prefix
     Keys(operator::KeysArgs),
     /// Delete every item in the cluster, or those with a key prefix
@@ -185,45 +186,46 @@ fn node_failed(error: &CliError) -> Exit {
 impl CliCommand {
     fn run(&self) -> Result<Exit, CliError> {
         match self {
-            Self::Ring(args) => ring::run(args),
-            Self::Config(command) => config::run(command, &Arguments::command()),
-            Self::Namespaces(args) => operator::namespaces(args),
-            Self::Demo(args) => demo::run(args),
-            Self::Proxy(args) => proxy::run(args).inspect_err(serve::report_failure),
-            Self::Status(args) => operator::status(args),
-            Self::Ready(args) => operator::ready(args),
-            Self::Top(args) => top::run(args),
-            Self::Drain(args) => operator::drain(args),
-            Self::Dismiss(args) => operator::dismiss(args),
-            Self::Reload(args) => operator::reload(args),
-            Self::Rebalance(args) => operator::rebalance(args),
-            Self::HotKeys(args) => operator::hotkeys(args),
-            Self::Advise(args) => operator::advise(args),
-            Self::SlowLog(args) => operator::slowlog(args),
-            Self::Watch(args) => operator::watch(args),
-            Self::Get(args) => operator::get(args),
-            Self::Set(args) => operator::set(args),
-            Self::Delete(args) => operator::delete(args),
-            Self::Keys(args) => operator::keys(args),
-            Self::Flush(args) => operator::flush(args),
-            Self::Import(args) => operator::import(args),
-            Self::Stats(args) => operator::stats(args),
-            Self::Secret(command) => secret::run(command),
-            Self::Generate(GenerateCommand::Completions { shell }) => completions(*shell),
-            Self::Generate(GenerateCommand::Man { command }) => man(command),
+            // These commands choose their exit codes.
+            Self::Ring(args) => return ring::run(args),
+            Self::Status(args) => return operator::status(args),
+            Self::Rebalance(command) => return operator::rebalance(command),
+            Self::Get(args) => return operator::get(args),
+            Self::Delete(args) => return operator::delete(args),
+            Self::Flush(args) => return operator::flush(args),
+            Self::Import(args) => return operator::import(args),
+            Self::Config(command) => config::run(command, &Arguments::command())?,
+            Self::Namespaces(args) => operator::namespaces(args)?,
+            Self::Demo(args) => demo::run(args)?,
+            Self::Proxy(args) => proxy::run(args).inspect_err(serve::report_failure)?,
+            Self::Ready(args) => operator::ready(args)?,
+            Self::Top(args) => top::run(args)?,
+            Self::Drain(args) => operator::drain(args)?,
+            Self::Dismiss(args) => operator::dismiss(args)?,
+            Self::Reload(args) => operator::reload(args)?,
+            Self::HotKeys(args) => operator::hotkeys(args)?,
+            Self::Advise(args) => operator::advise(args)?,
+            Self::SlowLog(args) => operator::slowlog(args)?,
+            Self::Watch(args) => operator::watch(args)?,
+            Self::Set(args) => operator::set(args)?,
+            Self::Keys(args) => operator::keys(args)?,
+            Self::Stats(args) => operator::stats(args)?,
+            Self::Secret(command) => secret::run(command)?,
+            Self::Generate(GenerateCommand::Completions { shell }) => completions(*shell)?,
+            Self::Generate(GenerateCommand::Man { command }) => man(command)?,
         }
+        Ok(Exit::Ok)
     }
 }
 
-fn completions(shell: clap_complete::Shell) -> Result<Exit, CliError> {
+fn completions(shell: clap_complete::Shell) -> Result<(), CliError> {
     // The script is generated in memory first, because the generator panics if it cannot write.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Arguments::command(), "ringcached", &mut script);
-    output::print(|out| out.write_all(&script))?;
-    Ok(Exit::Ok)
+    output::print(|out| out.write_all(&script))
 }
 
-fn man(path: &[String]) -> Result<Exit, CliError> {
+fn man(path: &[String]) -> Result<(), CliError> {
     let mut root = Arguments::command();
     root.build();
     let mut command = &root;
@@ -231,8 +233,7 @@ fn man(path: &[String]) -> Result<Exit, CliError> {
         command = command.find_subcommand(word).ok_or_else(|| no_command(command, word))?;
     }
     let page = clap_mangen::Man::new(command.clone());
-    output::print(|out| page.render(out))?;
-    Ok(Exit::Ok)
+    output::print(|out| page.render(out))
 }
 
 fn no_command(parent: &clap::Command, word: &str) -> CliError {

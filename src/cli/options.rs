@@ -9,9 +9,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use ringcached_report::OptionReport;
 use ringcached_terminal::CliError;
+use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::{env, fmt};
 
 /// Variables with this prefix that are no options: those of other commands, and the secret itself.
 const OTHER_VARIABLES: [&str; 3] = ["PASSWORD", "SECRET", "SERVER"];
@@ -23,32 +23,15 @@ const SERVICE_VARIABLES: [&str; 5] = ["SERVICE_HOST", "SERVICE_PORT", "_TCP", "_
 /// The option that names the file.
 pub(super) const FILE_OPTION: &str = "config";
 
-/// Where an option was set.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum OptionOrigin {
-    CommandLine,
-    Variable(String),
-    /// The path and the line.
-    File(String),
-    Default,
-}
-
-impl fmt::Display for OptionOrigin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::CommandLine => f.write_str("command line"),
-            Self::Variable(place) | Self::File(place) => f.write_str(place),
-            Self::Default => f.write_str("default"),
-        }
-    }
-}
-
 /// An option with its values as they are written. A switch has one, such as `true`.
 #[derive(Clone, Debug)]
 struct NodeOption<'a> {
     arg: &'a Arg,
     values: Vec<String>,
-    origin: OptionOrigin,
+    /// Where it was set, such as the name of a variable, or a path and a line.
+    origin: String,
+    /// Whether the environment or the file sets it.
+    is_added: bool,
 }
 
 /// What a node's arguments were made from.
@@ -78,7 +61,7 @@ pub(super) fn complete(
     };
     let file = open_file(command, &matches)?;
     let options = all(command, &matches, &file)?;
-    let added = options.iter().filter(|option| option.is_added());
+    let added = options.iter().filter(|option| option.is_added);
     arguments.splice(1..1, added.flat_map(NodeOption::to_arguments).map(OsString::from));
     let options = options.into_iter().map(NodeOption::into_report).collect();
     Ok((arguments, OptionSources { options, file }))
@@ -112,19 +95,19 @@ fn all<'a>(
     file.read(|root| refuse_unknown(command, root))?;
     let option = |(arg, name): (&'a Arg, &str)| {
         if matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
-            return Ok(NodeOption::parsed(arg, matches, OptionOrigin::CommandLine));
+            return Ok(NodeOption::parsed(arg, matches, "command line"));
         }
         let in_file = file.get(name).map(|entry| NodeOption::in_file(command, arg, file, entry));
         let in_file = in_file.transpose().map_err(|mistake| file.explain(&mistake))?;
         let Some((variable, value)) = variable(name)? else {
-            let default = || NodeOption::parsed(arg, matches, OptionOrigin::Default);
+            let default = || NodeOption::parsed(arg, matches, "default");
             return Ok(in_file.unwrap_or_else(default));
         };
         let values = match arg.get_action() {
             ArgAction::Append => value.split(',').map(str::to_owned).collect(),
             _ => vec![value],
         };
-        let option = NodeOption { arg, values, origin: OptionOrigin::Variable(variable) };
+        let option = NodeOption { arg, values, origin: variable, is_added: true };
         option
             .check(command)
             .map_err(|why| CliError::usage(format!("{}: {why}", option.origin)))?;
@@ -155,7 +138,7 @@ pub(super) fn locate(command: &Command, command_line: &[OsString], error: CliErr
         let short = option.arg.get_short().map(|short| format!("-{short}"));
         short.as_deref() == Some(flag) || flag.strip_prefix("--") == option.arg.get_long()
     };
-    match options.iter().filter(|option| option.is_added()).find(names) {
+    match options.iter().filter(|option| option.is_added).find(names) {
         Some(NodeOption { arg, origin, .. }) => {
             let name = arg.get_long().unwrap_or_default();
             error.reworded(format_args!("{origin}: {name}{why}"))
@@ -188,7 +171,7 @@ pub(super) fn unknown_variables(sources: &OptionSources) -> Vec<String> {
 
 impl<'a> NodeOption<'a> {
     /// An option as the parser of the command line has it.
-    fn parsed(arg: &'a Arg, matches: &ArgMatches, origin: OptionOrigin) -> Self {
+    fn parsed(arg: &'a Arg, matches: &ArgMatches, origin: &str) -> Self {
         let id = arg.get_id().as_str();
         let raw = matches.get_raw(id).into_iter().flatten();
         let values = match arg.get_action() {
@@ -196,7 +179,7 @@ impl<'a> NodeOption<'a> {
             ArgAction::Count => vec![matches.get_count(id).to_string()],
             _ => raw.map(|value| value.to_string_lossy().into_owned()).collect(),
         };
-        Self { arg, values, origin }
+        Self { arg, values, origin: origin.to_owned(), is_added: false }
     }
 
     fn in_file(
@@ -215,19 +198,14 @@ impl<'a> NodeOption<'a> {
             _ => vec![entry.text()?],
         };
         let values = values.into_iter().map(str::to_owned).collect();
-        let option = Self { arg, values, origin: OptionOrigin::File(file.locate(entry)) };
+        let option = Self { arg, values, origin: file.locate(entry), is_added: true };
         option.check(command).map_err(|why| entry.mistake(why))?;
         Ok(option)
     }
 
     fn into_report(self) -> OptionReport {
         let name = self.arg.get_long().unwrap_or_default().to_owned();
-        OptionReport { name, values: self.values, origin: self.origin.to_string() }
-    }
-
-    /// Whether the environment or the file sets the option.
-    fn is_added(&self) -> bool {
-        matches!(self.origin, OptionOrigin::Variable(_) | OptionOrigin::File(_))
+        OptionReport { name, values: self.values, origin: self.origin }
     }
 
     /// The option as on a command line.

@@ -2,7 +2,7 @@
 
 use ringcached_terminal::CliError;
 use std::io;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// Timeout for connecting and for sending a request.
@@ -24,6 +24,15 @@ pub(super) fn connect(address: &str, silence: Duration) -> Result<TcpStream, Cli
         }
     }
     Err(refused(last))
+}
+
+/// The address at which programs on this machine reach a listener.
+pub(super) fn from_this_machine(listener: SocketAddr) -> SocketAddr {
+    match listener.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listener.port()).into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => (Ipv6Addr::LOCALHOST, listener.port()).into(),
+        _ => listener,
+    }
 }
 
 /// Converts an I/O error of a connection to an error message.

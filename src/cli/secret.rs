@@ -4,7 +4,7 @@ use crate::{hash_password, operator};
 use clap::Subcommand;
 use ringcached_cluster::HeldSecrets;
 use ringcached_credentials::KeyringText;
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
@@ -30,24 +30,20 @@ pub(super) enum SecretCommand {
     HashPassword,
 }
 
-pub(super) fn run(command: &SecretCommand) -> Result<Exit, CliError> {
+pub(super) fn run(command: &SecretCommand) -> Result<(), CliError> {
     match command {
         SecretCommand::New => {
             let text = KeyringText::random().map_err(CliError::failed)?;
-            output::print(|out| write!(out, "{text}"))?;
+            output::print(|out| write!(out, "{text}"))
         }
-        SecretCommand::Rotate { file: Some(file), .. } => rotate(file)?,
+        SecretCommand::Rotate { file: Some(file), .. } => rotate(file),
         SecretCommand::Rotate { file: None, files } => {
-            rotate(
-                &files
-                    .secret_path()?
-                    .ok_or_else(|| CliError::usage("name the file with the secret"))?,
-            )?;
+            let none = || CliError::usage("name the file with the secret");
+            rotate(&files.secret_path()?.ok_or_else(none)?)
         }
-        SecretCommand::AdminToken(args) => return operator::admin_token(args),
-        SecretCommand::HashPassword => return hash_password::run(),
+        SecretCommand::AdminToken(args) => operator::admin_token(args),
+        SecretCommand::HashPassword => hash_password::run(),
     }
-    Ok(Exit::Ok)
 }
 
 fn rotate(file: &Path) -> Result<(), CliError> {

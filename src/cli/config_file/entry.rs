@@ -15,7 +15,7 @@ const BARE_ADDRESS: &str = "invalid float, expected nothing";
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigEntry {
     name: String,
-    start: usize,
+    pub(super) start: usize,
     content: EntryContent,
 }
 
@@ -30,9 +30,10 @@ enum EntryContent {
 /// A mistake at some byte of a text, with advice on how to mend it.
 #[derive(Debug)]
 pub(crate) struct Mistake {
-    start: usize,
-    why: String,
-    unknown_setting: Option<Box<str>>,
+    pub(super) start: usize,
+    pub(super) why: String,
+    /// The name of a setting that its table doesn't allow, if that is the mistake.
+    pub(super) unknown_setting: Option<Box<str>>,
 }
 
 impl ConfigEntry {
@@ -61,10 +62,6 @@ impl ConfigEntry {
 
     pub(crate) fn name(&self) -> &str {
         &self.name
-    }
-
-    pub(super) fn start(&self) -> usize {
-        self.start
     }
 
     pub(crate) fn mistake(&self, why: impl fmt::Display) -> Mistake {
@@ -178,25 +175,8 @@ impl EntryContent {
             .iter()
             .map(|(name, value)| ConfigEntry::new(name.get_ref(), name.span().start, value, text));
         let mut entries: Vec<_> = entries.collect();
-        entries.sort_by_key(ConfigEntry::start);
+        entries.sort_by_key(|entry| entry.start);
         Self::Table(entries)
-    }
-}
-
-impl Mistake {
-    /// The name of a setting that its table doesn't allow, if that is the mistake.
-    pub(super) fn unknown_setting(&self) -> Option<&str> {
-        self.unknown_setting.as_deref()
-    }
-
-    pub(super) fn start(&self) -> usize {
-        self.start
-    }
-}
-
-impl fmt::Display for Mistake {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.why)
     }
 }
 

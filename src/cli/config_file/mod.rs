@@ -78,7 +78,7 @@ impl ConfigFile {
 
     /// The path and the line of an entry, such as `node.toml:3`.
     pub(crate) fn locate(&self, entry: &ConfigEntry) -> String {
-        format!("{}:{}", self.path, self.line_number(entry.start()))
+        format!("{}:{}", self.path, self.line_number(entry.start))
     }
 
     /// The settings in all tables, with names such as `namespaces.shop.prefix`.
@@ -96,13 +96,13 @@ impl ConfigFile {
 
     /// An error that names the line of a mistake. It doesn't quote the line, because any line may have a secret.
     pub(crate) fn explain(&self, mistake: &Mistake) -> CliError {
-        let why = match mistake.unknown_setting() {
-            Some(name) if self.options.iter().any(|option| **option == *name) => {
+        let why = match &mistake.unknown_setting {
+            Some(name) if self.options.contains(name) => {
                 format!("`{name}` is an option of the node, so it goes above the first table")
             }
-            _ => mistake.to_string(),
+            _ => mistake.why.clone(),
         };
-        CliError::usage(format!("{}:{}: {why}", self.path, self.line_number(mistake.start())))
+        CliError::usage(format!("{}:{}: {why}", self.path, self.line_number(mistake.start)))
     }
 
     fn line_number(&self, byte: usize) -> usize {

@@ -106,13 +106,10 @@ fn remote(section: &ConfigEntry, kind: RemoteKind) -> Result<Remote, Mistake> {
     if servers.list().is_empty() {
         return Err(servers.mistake("list at least one server"));
     }
+    let servers = servers.list().iter().map(|server| server.parse(server_address));
     Ok(Remote {
         name: name(section.name()).map_err(|why| section.mistake(why))?,
-        servers: servers
-            .list()
-            .iter()
-            .map(|server| server.parse(server_address))
-            .collect::<Result<_, _>>()?,
+        servers: servers.collect::<Result<_, _>>()?,
         access: access(section)?,
         kind,
     })

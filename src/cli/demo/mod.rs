@@ -13,8 +13,8 @@ use nodes::{DemoNodes, NODES_MAX, NodeAddresses, NodeChange};
 use proxy::DemoProxy;
 use ringcached_report::{ClusterReport, Health};
 use ringcached_ring::COPIES_MAX;
+use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::{counted, thousands};
-use ringcached_terminal::{CliError, Exit};
 use screen::{DemoKeys, DemoScreen};
 use std::io;
 use std::time::Duration;
@@ -53,7 +53,7 @@ const TICK: Duration = Duration::from_millis(100);
 const HEALTH_PAUSE: Duration = Duration::from_millis(400);
 
 /// Runs the demo until the user quits or no node is left. No process outlives it.
-pub(crate) fn run(args: &DemoArgs) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &DemoArgs) -> Result<(), CliError> {
     let runtime = Builder::new_current_thread().enable_all().build().map_err(CliError::failed)?;
     let outcome = runtime.block_on(async {
         let stop = stop_signal().map_err(CliError::failed)?;
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &DemoArgs) -> Result<Exit, CliError> {
     });
     // A health check may still be waiting for a node.
     runtime.shutdown_background();
-    outcome.map(|()| Exit::Ok)
+    outcome
 }
 
 /// Handles the signals from now on, and completes at the first of them.

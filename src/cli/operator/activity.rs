@@ -2,8 +2,8 @@
 
 use super::{Operator, ReportArgs, tables};
 use clap::{Args, ValueEnum};
+use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format, TextTable};
-use ringcached_terminal::{CliError, Exit};
 use serde_json::{Value, json};
 
 /// The options of `hotkeys`.
@@ -38,7 +38,7 @@ enum HotKeysOrder {
 }
 
 /// Prints the keys or prefixes.
-pub(crate) fn hotkeys(args: &HotKeysArgs) -> Result<Exit, CliError> {
+pub(crate) fn hotkeys(args: &HotKeysArgs) -> Result<(), CliError> {
     let mut lists = Operator::new(&args.report.admin)?.report()?.lists;
     let format = args.report.output;
     if args.large {
@@ -72,7 +72,7 @@ pub(crate) struct SlowLogArgs {
 }
 
 /// Prints the slow requests of all nodes, latest first.
-pub(crate) fn slowlog(args: &SlowLogArgs) -> Result<Exit, CliError> {
+pub(crate) fn slowlog(args: &SlowLogArgs) -> Result<(), CliError> {
     let requests = Operator::new(&args.report.admin)?.report()?.lists.slow_requests;
     let requests = first(&requests, args.count);
     let json = json!({ "slow_requests": requests });
@@ -86,12 +86,11 @@ fn first<T>(list: &[T], count: usize) -> &[T] {
 }
 
 /// Prints a list. Instead of a table without rows, people get the sentence `none`.
-fn print(table: &TextTable, json: &Value, format: Format, none: &str) -> Result<Exit, CliError> {
+fn print(table: &TextTable, json: &Value, format: Format, none: &str) -> Result<(), CliError> {
     let has_only_heading = table.lines(Format::Table, usize::MAX).len() == 1;
     if has_only_heading && format.is_for_people() {
         output::note(none);
-    } else {
-        output::print_table(table, json, format)?;
+        return Ok(());
     }
-    Ok(Exit::Ok)
+    output::print_table(table, json, format)
 }

@@ -2,19 +2,18 @@
 
 use super::{Operator, ReportArgs};
 use ringcached_report::{Forecast, ForecastState, Outlook, Prediction, SizingScenario};
+use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::rounded;
 use ringcached_terminal::output::{self, Cell, Format, TableBuilder, TextTable};
-use ringcached_terminal::{CliError, Exit};
 use std::io::{self, Write};
 use std::iter;
 
 /// Prints the forecast for the cluster and its namespaces.
-pub(crate) fn advise(args: &ReportArgs) -> Result<Exit, CliError> {
+pub(crate) fn advise(args: &ReportArgs) -> Result<(), CliError> {
     let forecast = Operator::new(&args.admin)?.report()?.forecast;
     let all = iter::once(&forecast.cluster).chain(&forecast.namespaces);
     let table = table(&all.flat_map(rows).collect::<Vec<_>>());
-    output::print_report(&table, &forecast, args.output, |out| write(out, &forecast))?;
-    Ok(Exit::Ok)
+    output::print_report(&table, &forecast, args.output, |out| write(out, &forecast))
 }
 
 fn write(out: &mut dyn Write, forecast: &Forecast) -> io::Result<()> {

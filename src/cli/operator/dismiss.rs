@@ -4,7 +4,7 @@ use super::{AdminArgs, Operator, name};
 use clap::Args;
 use ringcached_protocol::item::UriEncoded;
 use ringcached_report::ClusterReport;
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use serde::Deserialize;
 
 const RISK: &str = "The cluster no longer waits for a dismissed node. If that node took writes that no \
@@ -29,7 +29,7 @@ struct DismissAnswer {
 }
 
 /// Dismisses all the nodes, or none if one of the names is wrong.
-pub(crate) fn dismiss(args: &DismissArgs) -> Result<Exit, CliError> {
+pub(crate) fn dismiss(args: &DismissArgs) -> Result<(), CliError> {
     let operator = Operator::new(&args.admin)?;
     let report = operator.report()?;
     args.nodes.iter().try_for_each(|node| check_is_down(&report, node))?;
@@ -41,7 +41,7 @@ pub(crate) fn dismiss(args: &DismissArgs) -> Result<Exit, CliError> {
         output::note(format_args!("Dismissed {node}{rest}"));
     }
     output::note(format_args!("{RISK}"));
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 fn check_is_down(report: &ClusterReport, node: &str) -> Result<(), CliError> {

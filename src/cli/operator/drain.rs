@@ -50,7 +50,7 @@ struct DrainProgress {
 }
 
 /// Makes a node leave, and waits for the end of the handover with `--wait`.
-pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
+pub(crate) fn drain(args: &DrainArgs) -> Result<(), CliError> {
     let until = args.timeout.map(|timeout| Instant::now() + timeout);
     let operator = Operator::for_node(&args.admin, args.node.as_deref())?;
     let progress = operator.post("/v1/drain")?;
@@ -59,7 +59,7 @@ pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
         output::note(format_args!(
             "Draining {address}: it will stop once the other nodes have its keys"
         ));
-        return Ok(Exit::Ok);
+        return Ok(());
     }
     let timed_out = || {
         let timeout = args.timeout.unwrap_or_default();
@@ -81,7 +81,7 @@ pub(crate) fn drain(args: &DrainArgs) -> Result<Exit, CliError> {
         return Err(timed_out());
     }
     output::note(format_args!("Drain complete: {address} has stopped"));
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Waits for the outcome of the handover. `None` if there is none in time.

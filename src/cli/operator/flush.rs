@@ -49,7 +49,7 @@ const ANSWER_BYTES_MAX: u64 = 256;
 
 /// Flushes through the client port, so `-F` and the permissions of users apply.
 pub(crate) fn flush(args: &FlushArgs) -> Result<Exit, CliError> {
-    let (command, items) = match args.keys.prefix(args.client.admin())? {
+    let (command, items) = match args.keys.prefix(&args.client.admin)? {
         Some(prefix) => (
             format!("flush_prefix {}", UriEncoded(prefix.as_bytes())),
             format!("every item whose key begins with `{prefix}`"),
@@ -62,7 +62,7 @@ pub(crate) fn flush(args: &FlushArgs) -> Result<Exit, CliError> {
         )));
     }
     let node = args.client.node()?;
-    let address = node.address();
+    let address = &node.address;
     if !args.yes && !confirm(&format!("Delete {items}, on {address} and all its peers?")) {
         output::note("Nothing was deleted.");
         return Ok(Exit::Failed);

@@ -21,15 +21,15 @@ const OR_AS_OPERATOR: &str = "or run this with sudo and without --server on a no
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ClientArgs {
     #[command(flatten)]
-    admin: AdminArgs,
+    pub(crate) admin: AdminArgs,
 
     #[command(flatten)]
     access: Access,
 }
 
-/// The options of `get`.
+/// The options of `get` and `delete`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct GetArgs {
+pub(crate) struct ItemArgs {
     /// Key of the item
     #[arg(value_name = "KEY")]
     item: OsString,
@@ -57,19 +57,8 @@ pub(crate) struct SetArgs {
     client: ClientArgs,
 }
 
-/// The options of `delete`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct DeleteArgs {
-    /// Key of the item
-    #[arg(value_name = "KEY")]
-    item: OsString,
-
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
 /// Prints the value of an item, and nothing else.
-pub(crate) fn get(args: &GetArgs) -> Result<Exit, CliError> {
+pub(crate) fn get(args: &ItemArgs) -> Result<Exit, CliError> {
     let key = args.item.as_encoded_bytes();
     let Some(value) = args.client.run(async |client| client.get(key).await)? else {
         return Ok(not_found());
@@ -83,7 +72,7 @@ pub(crate) fn get(args: &GetArgs) -> Result<Exit, CliError> {
 }
 
 /// Stores an item, whether or not the key has one.
-pub(crate) fn set(args: &SetArgs) -> Result<Exit, CliError> {
+pub(crate) fn set(args: &SetArgs) -> Result<(), CliError> {
     let key = args.item.as_encoded_bytes();
     let mut value = Vec::new();
     if args.value == "-" {
@@ -92,18 +81,14 @@ pub(crate) fn set(args: &SetArgs) -> Result<Exit, CliError> {
     } else {
         value.extend(args.value.as_encoded_bytes());
     }
-    args.client.run(async |client| client.set(key, &value, args.ttl).await)?;
-    Ok(Exit::Ok)
+    args.client.run(async |client| client.set(key, &value, args.ttl).await)
 }
 
 /// Deletes an item.
-pub(crate) fn delete(args: &DeleteArgs) -> Result<Exit, CliError> {
+pub(crate) fn delete(args: &ItemArgs) -> Result<Exit, CliError> {
     let key = args.item.as_encoded_bytes();
-    if args.client.run(async |client| client.delete(key).await)? {
-        Ok(Exit::Ok)
-    } else {
-        Ok(not_found())
-    }
+    let was_there = args.client.run(async |client| client.delete(key).await)?;
+    Ok(if was_there { Exit::Ok } else { not_found() })
 }
 
 fn not_found() -> Exit {
@@ -119,10 +104,6 @@ impl ClientArgs {
     ) -> Result<T, CliError> {
         let ClientPort { address, builder } = self.node()?;
         block_on(&address, async { act(builder.connect().await?).await })
-    }
-
-    pub(crate) fn admin(&self) -> &AdminArgs {
-        &self.admin
     }
 
     /// Finds the client port of the node that the user named. Whoever names a client port connects like
@@ -154,19 +135,11 @@ impl ClientArgs {
 
 /// The client port of one node, with the user's TLS and login options.
 pub(crate) struct ClientPort {
-    address: String,
-    builder: ClientBuilder,
+    pub(crate) address: String,
+    pub(super) builder: ClientBuilder,
 }
 
 impl ClientPort {
-    pub(crate) fn address(&self) -> &str {
-        &self.address
-    }
-
-    pub(super) fn builder(&self) -> &ClientBuilder {
-        &self.builder
-    }
-
     /// Sends a command that replies with statistics or with `OK`, and returns the statistics.
     pub(crate) fn ask(&self, command: &str) -> Result<String, CliError> {
         block_on(&self.address, send_command(&self.builder, &self.address, command))

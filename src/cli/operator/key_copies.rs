@@ -3,9 +3,9 @@
 use super::{AdminArgs, Operator};
 use ringcached_protocol::item::{UriEncoded, readable_key};
 use ringcached_report::{CopyReport, KeyReport};
+use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::{binary_bytes, seconds, thousands};
 use ringcached_terminal::output::{self, Cell, Format, TableBuilder, TextTable};
-use ringcached_terminal::{CliError, Exit};
 use serde_json::json;
 
 /// Shows all copies of each key. Copies with different versions are pointed out.
@@ -13,7 +13,7 @@ pub(crate) fn show_copies(
     args: &AdminArgs,
     keys: &[Vec<u8>],
     format: Format,
-) -> Result<Exit, CliError> {
+) -> Result<(), CliError> {
     let operator = Operator::new(args)?;
     let find = |key: &Vec<u8>| operator.get(&format!("/v1/keys/{}", UriEncoded(key)));
     let keys: Vec<KeyReport> = keys.iter().map(find).collect::<Result<_, _>>()?;
@@ -24,7 +24,7 @@ pub(crate) fn show_copies(
             "The copies of {key} differ. They will be repaired within minutes."
         ));
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 fn table(keys: &[KeyReport]) -> TextTable {
@@ -35,10 +35,7 @@ fn table(keys: &[KeyReport]) -> TextTable {
     table.words("hash", |(key, _)| key.hash.clone()).only_wide();
     table.numbers("slot", |(key, _)| key.slot, thousands).only_wide();
     table.words("node", |(_, copy)| copy.node.clone());
-    table.words("role", |(_, copy)| {
-        let role = if copy.is_primary { "primary" } else { "copy" };
-        role.to_owned()
-    });
+    table.words("role", |(_, copy)| if copy.is_primary { "primary" } else { "copy" }.to_owned());
     table.words("item", |(_, copy)| {
         let state = match (copy.answered, &copy.item) {
             (false, _) => "unknown",

@@ -9,7 +9,7 @@ use clap::Args;
 use ringcached_client::internal::{RemoteServer, RingStatistics};
 use ringcached_cluster::Capability;
 use ringcached_protocol::item::{UriEncoded, readable_key};
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use std::collections::BTreeSet;
 use std::mem;
 use tokio::runtime::{Builder, Runtime};
@@ -25,8 +25,8 @@ pub(crate) struct KeysArgs {
 }
 
 /// Prints one key on each line. Fails after the last one if clients may find keys that it has not listed.
-pub(crate) fn keys(args: &KeysArgs) -> Result<Exit, CliError> {
-    let prefix = args.keys.prefix(args.client.admin())?.unwrap_or_default();
+pub(crate) fn keys(args: &KeysArgs) -> Result<(), CliError> {
+    let prefix = args.keys.prefix(&args.client.admin)?.unwrap_or_default();
     let first = args.client.node()?;
     let ring = read_ring(&first)?;
     let mut listing = KeyListing {
@@ -54,7 +54,7 @@ pub(crate) fn keys(args: &KeysArgs) -> Result<Exit, CliError> {
             "keys may be missing, because the cluster has changed meanwhile; try again",
         ));
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// None for a node without a cluster.
@@ -72,7 +72,7 @@ fn serving_nodes(
     ring: Option<&RingStatistics>,
 ) -> Result<Vec<String>, CliError> {
     let Some(ring) = ring.filter(|ring| ring.members.len() > 1) else {
-        return Ok(vec![first.address().to_owned()]);
+        return Ok(vec![first.address.clone()]);
     };
     let mut addresses = Vec::new();
     for member in &ring.members {
@@ -148,7 +148,7 @@ impl KeyCursor {
         let server = match server {
             Some(server) => server,
             None => {
-                let opened = RemoteServer::open_peer(first.builder(), first.address(), address);
+                let opened = RemoteServer::open_peer(&first.builder, &first.address, address);
                 server.insert(opened.await.map_err(failed)?)
             }
         };
@@ -159,13 +159,8 @@ impl KeyCursor {
         for line in page.lines().filter_map(|line| line.strip_prefix("STAT ")) {
             let (name, value) = line.split_once(' ').ok_or_else(invalid)?;
             if name == "next" {
-                next = Some(
-                    value
-                        .parse()
-                        .ok()
-                        .filter(|&next: &u32| next > *position)
-                        .ok_or_else(invalid)?,
-                );
+                let later = value.parse().ok().filter(|&next: &u32| next > *position);
+                next = Some(later.ok_or_else(invalid)?);
             } else {
                 keys.insert((name.parse().map_err(|_| invalid())?, value.to_owned()));
             }

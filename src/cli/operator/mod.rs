@@ -32,11 +32,11 @@ pub(super) use dismiss::{DismissArgs, dismiss};
 pub(super) use drain::{DrainArgs, drain};
 pub(super) use flush::{FlushArgs, flush};
 pub(super) use import::{ImportArgs, import};
-pub(super) use items::{ClientArgs, DeleteArgs, GetArgs, SetArgs, delete, get, set};
+pub(super) use items::{ClientArgs, ItemArgs, SetArgs, delete, get, set};
 pub(super) use key_copies::show_copies;
 pub(super) use keys::{KeysArgs, keys};
 pub(super) use ready::ready;
-pub(super) use rebalance::{RebalanceArgs, rebalance};
+pub(super) use rebalance::{RebalanceCommand, rebalance};
 pub(super) use reload::{ReloadArgs, reload};
 pub(super) use settings::{namespaces, plan_change, running_options};
 pub(super) use stats::{StatsArgs, stats};
@@ -135,7 +135,7 @@ impl Operator {
         if member.node_id == asked_id {
             return Ok(self.clone());
         }
-        if member.health == "down" {
+        if member.is_down() {
             return Err("the node is down".to_owned());
         }
         let address =

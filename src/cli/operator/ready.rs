@@ -3,7 +3,7 @@
 use super::http::{self, AdminCredentials, AdminResponse};
 use super::{AdminArgs, Operator};
 use axum::http::Method;
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use serde::Deserialize;
 
 /// The body of the answer while the node does not serve.
@@ -21,12 +21,12 @@ struct ReadinessFault {
 }
 
 /// Succeeds if the node serves. Otherwise the error tells why not.
-pub(crate) fn ready(args: &AdminArgs) -> Result<Exit, CliError> {
+pub(crate) fn ready(args: &AdminArgs) -> Result<(), CliError> {
     let Operator { address, .. } = Operator::new(args)?;
     let AdminResponse { status, body, .. } =
         http::send_request(&address, &Method::GET, "/readyz", &AdminCredentials::default())?;
     if status == 200 {
-        return Ok(Exit::Ok);
+        return Ok(());
     }
     let ReadinessReport { reasons } = serde_json::from_slice(&body).unwrap_or_default();
     let whys = reasons.into_iter().flat_map(|fault| [vec![fault.reason], fault.troubles].concat());

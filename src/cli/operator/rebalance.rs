@@ -14,15 +14,8 @@ use ringcached_terminal::{CliError, Exit};
 use serde::{Deserialize, Serialize};
 use std::thread;
 
-/// The options of `rebalance`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RebalanceArgs {
-    #[command(subcommand)]
-    command: RebalanceCommand,
-}
-
 #[derive(Clone, Debug, Subcommand)]
-enum RebalanceCommand {
+pub(crate) enum RebalanceCommand {
     /// Show the slot transfers between nodes, and their progress
     Status(ProgressArgs),
     /// Pause rebalancing on all nodes, until you resume it or they restart
@@ -32,7 +25,7 @@ enum RebalanceCommand {
 }
 
 #[derive(Clone, Debug, Args)]
-struct ProgressArgs {
+pub(crate) struct ProgressArgs {
     #[command(flatten)]
     report: ReportArgs,
 
@@ -62,8 +55,8 @@ struct PauseReport {
     nodes: TextTable,
 }
 
-pub(crate) fn rebalance(args: &RebalanceArgs) -> Result<Exit, CliError> {
-    match &args.command {
+pub(crate) fn rebalance(command: &RebalanceCommand) -> Result<Exit, CliError> {
+    match command {
         RebalanceCommand::Status(ProgressArgs { report, watch }) => {
             let operator = Operator::new(&report.admin)?;
             if *watch { watch_progress(&operator) } else { status(&operator, report.output) }
@@ -76,13 +69,12 @@ pub(crate) fn rebalance(args: &RebalanceArgs) -> Result<Exit, CliError> {
 fn status(operator: &Operator, format: Format) -> Result<Exit, CliError> {
     let (report, ring) = request_progress(operator)?;
     let phase = phase(&ring);
-    let unreached = silent_members(&report);
     let view = RebalanceView {
         owners_change: phase.is_some(),
         phase,
         joining_or_leaving: joining_or_leaving(&report).map(name).collect(),
         paused: paused_nodes(&report),
-        unreached,
+        unreached: silent_members(&report),
         moves: table(&ring),
     };
     output::print_table(&view.moves, &view, format)?;

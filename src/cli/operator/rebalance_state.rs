@@ -44,8 +44,7 @@ pub(super) fn silent_members(report: &ClusterReport) -> Vec<SilentMember> {
     let silent =
         report.members.iter().filter(|member| member.report.is_none() && !member.is_removed());
     let silent = silent.map(|member| {
-        let is_down = member.health == "down";
-        let why = if is_down { "the node is down" } else { "the node is not responding" };
+        let why = if member.is_down() { "the node is down" } else { "the node is not responding" };
         SilentMember { node: name(member), why: why.to_owned() }
     });
     silent.collect()

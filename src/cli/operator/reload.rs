@@ -3,7 +3,7 @@
 use super::{AdminArgs, Operator};
 use clap::Args;
 use ringcached_report::ReloadReport;
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 
 /// The options of `reload`.
 #[derive(Clone, Debug, Args)]
@@ -15,10 +15,10 @@ pub(crate) struct ReloadArgs {
     admin: AdminArgs,
 }
 
-pub(crate) fn reload(args: &ReloadArgs) -> Result<Exit, CliError> {
+pub(crate) fn reload(args: &ReloadArgs) -> Result<(), CliError> {
     let operator = Operator::for_node(&args.admin, args.node.as_deref())?;
     let report: ReloadReport = operator.post("/v1/reload")?;
     output::note(format_args!("{}: {report}", operator.address));
     report.warnings.iter().for_each(output::note);
-    Ok(Exit::Ok)
+    Ok(())
 }

@@ -5,17 +5,13 @@ use ringcached_namespace::{Copies, HOT_REPLICA_PERCENT, NamespaceList, Namespace
 use ringcached_node::ClusterOptions;
 use ringcached_report::{ClusterReport, ConfigReport, OptionReport};
 use ringcached_terminal::numbers::binary_bytes;
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 use serde_json::json;
 
-pub(crate) fn namespaces(args: &ReportArgs) -> Result<Exit, CliError> {
+pub(crate) fn namespaces(args: &ReportArgs) -> Result<(), CliError> {
     let namespaces = Operator::new(&args.admin)?.report()?.namespaces;
-    output::print_table(
-        &tables::namespaces(&namespaces),
-        &json!({ "namespaces": namespaces }),
-        args.output,
-    )?;
-    Ok(Exit::Ok)
+    let json = json!({ "namespaces": namespaces });
+    output::print_table(&tables::namespaces(&namespaces), &json, args.output)
 }
 
 /// The options that are in force on the node that the user named.

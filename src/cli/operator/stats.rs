@@ -2,8 +2,8 @@
 
 use super::items::ClientArgs;
 use clap::{Args, ValueEnum};
+use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format, TableBuilder};
-use ringcached_terminal::{CliError, Exit};
 use serde_json::{Map, Value, json};
 
 /// The options of `stats`.
@@ -28,6 +28,7 @@ pub(crate) struct StatsArgs {
     client: ClientArgs,
 }
 
+/// The variants after `General` are named as the argument of `stats` is.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum StatsGroup {
     /// Requests, connections, items and memory
@@ -50,32 +51,19 @@ enum StatsGroup {
     Ring,
 }
 
-impl StatsGroup {
-    fn command(self) -> &'static str {
-        match self {
-            Self::General => "stats",
-            Self::Settings => "stats settings",
-            Self::Items => "stats items",
-            Self::Slabs => "stats slabs",
-            Self::Conns => "stats conns",
-            Self::Latency => "stats latency",
-            Self::Hotkeys => "stats hotkeys",
-            Self::Cluster => "stats cluster",
-            Self::Ring => "stats ring",
-        }
-    }
-}
-
-pub(crate) fn stats(args: &StatsArgs) -> Result<Exit, CliError> {
-    let reply = args.client.node()?.ask(args.group.command())?;
+pub(crate) fn stats(args: &StatsArgs) -> Result<(), CliError> {
+    let command = match args.group {
+        StatsGroup::General => "stats".to_owned(),
+        group => format!("stats {group:?}").to_lowercase(),
+    };
+    let reply = args.client.node()?.ask(&command)?;
     let stats: Vec<(&str, &str)> = reply.lines().filter_map(statistic).collect();
     let mut table = TableBuilder::new(&stats);
     table.words("name", |&(name, _)| output::escape_invisible(name));
     table.words("value", |&(_, value)| output::escape_invisible(value));
     let by_name: Map<String, Value> =
         stats.iter().map(|&(name, value)| (name.to_owned(), json_value(value))).collect();
-    output::print_table(&table.finish(), &json!({ "stats": by_name }), args.output)?;
-    Ok(Exit::Ok)
+    output::print_table(&table.finish(), &json!({ "stats": by_name }), args.output)
 }
 
 /// The name and the value in a line such as `STAT pid 42`.

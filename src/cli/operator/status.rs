@@ -67,13 +67,8 @@ pub(crate) fn write_status(
 }
 
 /// The health in capitals.
-pub(crate) fn verdict(health: Health) -> &'static str {
-    match health {
-        Health::Healthy => "HEALTHY",
-        Health::Rebalancing => "REBALANCING",
-        Health::Degraded => "DEGRADED",
-        Health::Critical => "CRITICAL",
-    }
+pub(crate) fn verdict(health: Health) -> String {
+    health.name().to_uppercase()
 }
 
 /// The cluster's name, size and settings in one line.

@@ -1,10 +1,9 @@
 //! The tables of a cluster's report, for all commands that show them.
 
 use super::name;
-use ringcached_report::FlashReport;
 use ringcached_report::{
-    ClusterReport, Event, EventLevel, HotKey, KeyPrefix, LargeKey, MemberReport, Misses,
-    NamespaceReport, RemoteReport, SlowRequest, Traffic,
+    ClusterReport, Event, EventLevel, FlashReport, HotKey, KeyPrefix, LargeKey, MemberReport,
+    Misses, NamespaceReport, RemoteReport, SlowRequest, Traffic,
 };
 use ringcached_terminal::numbers::{
     binary_bytes, date_and_time, latency, part_of_bytes, percent, rounded, seconds, thousands,
@@ -75,13 +74,14 @@ pub(crate) fn members(report: &ClusterReport) -> TextTable {
     table.finish()
 }
 
+/// The bytes in use, which people see together with their limit.
+fn usage(used_and_limit: Option<(u64, u64)>) -> Cell {
+    let Some((used, limit)) = used_and_limit else { return Cell::words(None) };
+    Cell::number(used, binary_bytes).shown_as(part_of_bytes(used, limit))
+}
+
 fn memory(member: &MemberReport) -> Cell {
-    let memory = member.report.as_ref().map(|node| node.memory);
-    let cell = Cell::number(memory.map(|memory| memory.used_bytes), binary_bytes);
-    match memory {
-        Some(memory) => cell.shown_as(part_of_bytes(memory.used_bytes, memory.limit_bytes)),
-        None => cell,
-    }
+    usage(member.report.as_ref().map(|node| (node.memory.used_bytes, node.memory.limit_bytes)))
 }
 
 fn flash_report(member: &MemberReport) -> Option<&FlashReport> {
@@ -89,11 +89,7 @@ fn flash_report(member: &MemberReport) -> Option<&FlashReport> {
 }
 
 fn flash(member: &MemberReport) -> Cell {
-    let cell = Cell::number(flash_report(member).map(|flash| flash.used_bytes), binary_bytes);
-    match flash_report(member) {
-        Some(flash) => cell.shown_as(part_of_bytes(flash.used_bytes, flash.limit_bytes)),
-        None => cell,
-    }
+    usage(flash_report(member).map(|flash| (flash.used_bytes, flash.limit_bytes)))
 }
 
 /// The namespaces with their policies, memory and traffic.
@@ -148,8 +144,8 @@ pub(super) fn proxies(proxies: &[ringcached_report::ProxyReport]) -> TextTable {
     table.words("version", |proxy| proxy.version.clone());
     table.numbers("connections", |proxy| proxy.connections, thousands);
     table.numbers("requests", |proxy| proxy.requests, thousands).headed("REQUESTS/MIN");
-    table.numbers("failed_reads", |proxy| proxy.failed_reads, thousands).headed("FAILED READS");
-    table.numbers("failed_writes", |proxy| proxy.failed_writes, thousands).headed("FAILED WRITES");
+    table.numbers("failed_reads", |proxy| proxy.failed_reads, thousands);
+    table.numbers("failed_writes", |proxy| proxy.failed_writes, thousands);
     table
         .numbers("pending_removals", |proxy| proxy.pending_removals, thousands)
         .headed("TO REMOVE");

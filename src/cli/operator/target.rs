@@ -4,10 +4,9 @@ use super::access::NodeAccess;
 use super::discovery;
 use super::http::AdminCredentials;
 use crate::config_file::ConfigFile;
-use crate::environment;
 use crate::options::FILE_OPTION;
-use crate::secret_source;
 use crate::values::is_address;
+use crate::{environment, reach, secret_source};
 use clap::Args;
 use ringcached_admin::{ADMIN_PORT, AdminTokens, TokenScope};
 use ringcached_credentials::{ClientFiles, Keyring};
@@ -15,7 +14,7 @@ use ringcached_terminal::{CliError, output};
 use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::fs::File;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -148,13 +147,7 @@ impl NodeFiles {
         };
         match text.parse().ok().filter(|address: &SocketAddr| address.port() != 0) {
             // The loopback address needs no TLS.
-            Some(SocketAddr::V4(all)) if all.ip().is_unspecified() => {
-                Ok((Ipv4Addr::LOCALHOST, all.port()).into())
-            }
-            Some(SocketAddr::V6(all)) if all.ip().is_unspecified() => {
-                Ok((Ipv6Addr::LOCALHOST, all.port()).into())
-            }
-            Some(address) => Ok(address),
+            Some(address) => Ok(reach::from_this_machine(address)),
             None => Err(CliError::usage(format!(
                 "the node's admin-listen is `{text}`, so name a node with --server"
             ))),

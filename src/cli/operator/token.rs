@@ -4,7 +4,7 @@
 use super::target::NodeFiles;
 use clap::Args;
 use ringcached_admin::{AdminTokens, TokenScope};
-use ringcached_terminal::{CliError, Exit, output};
+use ringcached_terminal::{CliError, output};
 
 /// The cluster whose token to print. This works without a running node.
 #[derive(Clone, Debug, Args)]
@@ -22,7 +22,7 @@ pub(crate) struct TokenArgs {
 }
 
 /// Prints the token and nothing else.
-pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
+pub(crate) fn admin_token(args: &TokenArgs) -> Result<(), CliError> {
     // The secret takes precedence over the cluster's name, as in a node that has both.
     let tokens = match (args.files.keyring()?, &args.cluster) {
         (Some(secret), _) => AdminTokens::of_keyring(&secret),
@@ -36,6 +36,5 @@ pub(crate) fn admin_token(args: &TokenArgs) -> Result<Exit, CliError> {
         }
     };
     let token = tokens.token(if args.read_only { TokenScope::ReadOnly } else { TokenScope::Full });
-    output::print(|out| writeln!(out, "{}", token.text()))?;
-    Ok(Exit::Ok)
+    output::print(|out| writeln!(out, "{}", token.text()))
 }

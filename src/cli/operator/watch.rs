@@ -4,7 +4,7 @@ use super::tables::level_name;
 use super::{AdminArgs, Operator};
 use clap::{Args, ValueEnum};
 use ringcached_report::{Event, EventLevel, SeenEvents};
-use ringcached_terminal::{CliError, Exit, numbers, output};
+use ringcached_terminal::{CliError, numbers, output};
 use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
@@ -28,22 +28,17 @@ enum WatchLevel {
     Error,
 }
 
-impl From<WatchLevel> for EventLevel {
-    fn from(level: WatchLevel) -> Self {
-        match level {
-            WatchLevel::Info => Self::Info,
-            WatchLevel::Warning => Self::Warning,
-            WatchLevel::Error => Self::Error,
-        }
-    }
-}
-
 /// Interval between two requests for new events.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints the latest events, and then new ones until the process is interrupted.
-pub(crate) fn watch(args: &WatchArgs) -> Result<Exit, CliError> {
+pub(crate) fn watch(args: &WatchArgs) -> Result<(), CliError> {
     let operator = Operator::new(&args.admin)?;
+    let level_min = match args.level {
+        WatchLevel::Info => EventLevel::Info,
+        WatchLevel::Warning => EventLevel::Warning,
+        WatchLevel::Error => EventLevel::Error,
+    };
     let mut seen = SeenEvents::default();
     let mut is_reachable = true;
     let mut answer = Ok(operator.report()?);
@@ -51,10 +46,10 @@ pub(crate) fn watch(args: &WatchArgs) -> Result<Exit, CliError> {
         match answer {
             Ok(report) => {
                 let mut events = seen.take_new(&report.lists.events);
-                events.retain(|event| event.level >= args.level.into());
+                events.retain(|event| event.level >= level_min);
                 match events.iter().try_for_each(|event| writeln!(io::stdout(), "{}", line(event)))
                 {
-                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(Exit::Ok),
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                     written => written.map_err(CliError::output)?,
                 }
                 is_reachable = true;

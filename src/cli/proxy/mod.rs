@@ -17,7 +17,7 @@ use ringcached_proxy::{
     Inheritance, Predecessor, Proxy, ProxyConfig, ServingProxy, StateFile, TAKE_OVER_BYTES,
     TakeOverRequest,
 };
-use ringcached_terminal::{CliError, Exit, numbers, output};
+use ringcached_terminal::{CliError, numbers, output};
 use serde_json::json;
 use sockets::ProxySockets;
 use std::future::pending;
@@ -54,7 +54,7 @@ const STATE_LOCK: &str = "the lock of --state-file";
 const NAME_CHARS_MAX: usize = 100;
 
 /// Runs a proxy until it is stopped, or has been taken over.
-pub(crate) fn run(args: &ProxyArgs) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &ProxyArgs) -> Result<(), CliError> {
     let mut has_served = false;
     let ended = run_process(args, &mut has_served);
     // A proxy that this one has failed to take over from may be serving the same sockets.
@@ -67,7 +67,7 @@ pub(crate) fn run(args: &ProxyArgs) -> Result<Exit, CliError> {
     ended
 }
 
-fn run_process(args: &ProxyArgs, has_served: &mut bool) -> Result<Exit, CliError> {
+fn run_process(args: &ProxyArgs, has_served: &mut bool) -> Result<(), CliError> {
     let activated = activated_sockets().map_err(|why| {
         CliError::usage(format!("cannot use the sockets of the service manager: {why}"))
     })?;
@@ -107,7 +107,7 @@ async fn start_and_serve(
     activated: Vec<OwnedFd>,
     proxy: &Proxy,
     has_served: &mut bool,
-) -> Result<Exit, CliError> {
+) -> Result<(), CliError> {
     let mut events = ProxyEvents::new().map_err(CliError::failed)?;
     let ready_file = args.ready_file.as_deref().map(AnnounceFileDraft::open).transpose()?;
     let servers = args.server.join(", ");
@@ -145,7 +145,7 @@ async fn start_and_serve(
             }
             // The file is the successor's now.
             std::mem::forget(ready_file);
-            return Ok(Exit::Ok);
+            return Ok(());
         };
         error!("the new process has not taken over, so this one goes on: {why}");
         connections = kept;
@@ -160,7 +160,7 @@ async fn start_and_serve(
         .stop(if can_resume { RESTART_TIMEOUT } else { STOP_TIMEOUT })
         .map_err(CliError::failed)?
     {
-        0 => Ok(Exit::Ok),
+        0 => Ok(()),
         left => Err(CliError::failed(format!("{left} keys or prefixes could not be removed"))),
     }
 }

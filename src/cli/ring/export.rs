@@ -6,8 +6,8 @@ use super::cluster_args::RingClusterArgs;
 use super::cluster_file;
 use clap::Args;
 use ringcached_ring::Ring;
+use ringcached_terminal::CliError;
 use ringcached_terminal::output::{self, Format};
-use ringcached_terminal::{CliError, Exit};
 use serde::{Serialize, Serializer};
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -28,7 +28,7 @@ pub(crate) struct ExportArgs {
     cluster: RingClusterArgs,
 }
 
-pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<(), CliError> {
     let cluster = args.cluster.cluster()?;
     let ring = cluster.ring();
     if args.toml {
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &ExportArgs, format: Format) -> Result<Exit, CliError> {
         })?;
     }
     cluster.warn_if_new(format);
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 fn write_csv(out: &mut dyn Write, cluster: &Cluster, ring: &Ring) -> io::Result<()> {

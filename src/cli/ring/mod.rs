@@ -51,9 +51,10 @@ enum RingCommand {
 pub(crate) fn run(args: &RingArgs) -> Result<Exit, CliError> {
     let output = args.output;
     match &args.command {
-        RingCommand::Show(args) => show::run(args, output),
-        RingCommand::Owner(args) => owner::run(args, output),
-        RingCommand::Plan(args) => plan::run(args, output),
-        RingCommand::Export(args) => export::run(args, output),
+        RingCommand::Show(args) => show::run(args, output)?,
+        RingCommand::Owner(args) => owner::run(args, output)?,
+        RingCommand::Plan(args) => return plan::run(args, output),
+        RingCommand::Export(args) => export::run(args, output)?,
     }
+    Ok(Exit::Ok)
 }

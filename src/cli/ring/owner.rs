@@ -8,9 +8,9 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use ringcached_protocol::item::KEY_BYTES_MAX;
 use ringcached_ring::{KeyHash, Ring};
+use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::{percent, thousands};
 use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
-use ringcached_terminal::{CliError, Exit};
 use serde::Serialize;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -30,12 +30,12 @@ pub(crate) struct OwnerArgs {
     cluster: RingClusterArgs,
 }
 
-pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<(), CliError> {
     let keys = args.keys()?;
     if !args.explain
         && let Some(running) = args.cluster.running()
     {
-        return show_copies(running.admin(), &keys, format);
+        return show_copies(&running.admin, &keys, format);
     }
     let cluster = args.cluster.cluster()?;
     let ring = cluster.ring();
@@ -57,7 +57,7 @@ pub(crate) fn run(args: &OwnerArgs, format: Format) -> Result<Exit, CliError> {
         }
     })?;
     cluster.warn_if_new(format);
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 impl OwnerArgs {

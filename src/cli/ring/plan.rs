@@ -32,12 +32,8 @@ BETWEEN OTHERS counts copies that move between two nodes that both stay, as all 
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Number of keys in the cluster, to estimate how many would move
-    #[arg(long, value_name = "N", value_parser = units::count)]
-    keys: Option<u64>,
-    /// Size of a value in bytes, to estimate how many bytes would move
-    #[arg(long, value_name = "BYTES", value_parser = units::bytes, requires = "keys")]
-    value_bytes: Option<u64>,
+    #[command(flatten)]
+    items: ItemEstimate,
     /// Exit with 1 unless this holds, such as 'moved<=1.2x' (repeatable)
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     check: Vec<Check>,
@@ -55,7 +51,7 @@ pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
     check::refuse_unknown(&args.check, &FIGURES)?;
     let before = args.cluster.cluster()?;
     let after = args.change.applied_to(&before)?;
-    let plan = Plan::new(Side::new(&before), Side::new(&after), args)?;
+    let plan = Plan::new(Side::new(&before), Side::new(&after), args.items)?;
     let report = plan.report();
     output::print_report(&report.nodes, &report, format, |out| plan.write(out, format))?;
     if args.cluster.running().is_some() && after.layout().copies != before.layout().copies {
@@ -65,7 +61,7 @@ pub(crate) fn run(args: &PlanArgs, format: Format) -> Result<Exit, CliError> {
         ));
     }
     before.warn_if_new(format);
-    if format.is_for_people() && args.keys.is_none() {
+    if format.is_for_people() && args.items.keys.is_none() {
         output::note(NEXT);
     }
     Ok(check::judge(&args.check, &plan.figures()))
@@ -107,9 +103,13 @@ impl<'a> Side<'a> {
 }
 
 /// The number of keys and the size of a value, if the user gave them.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, Args)]
 struct ItemEstimate {
+    /// Number of keys in the cluster, to estimate how many would move
+    #[arg(long, value_name = "N", value_parser = units::count)]
     keys: Option<u64>,
+    /// Size of a value in bytes, to estimate how many bytes would move
+    #[arg(long, value_name = "BYTES", value_parser = units::bytes, requires = "keys")]
     value_bytes: Option<u64>,
 }
 
@@ -151,11 +151,10 @@ struct PairMove<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn new(before: Side<'a>, after: Side<'a>, args: &PlanArgs) -> Result<Self, CliError> {
+    fn new(before: Side<'a>, after: Side<'a>, items: ItemEstimate) -> Result<Self, CliError> {
         let movement = Movement::new(before.ring, after.ring).map_err(CliError::usage)?;
         let moves = moves(before.ring, after.ring)
             .map_err(|flaw| CliError::usage(format!("the transfer plan is invalid: {flaw}")))?;
-        let items = ItemEstimate { keys: args.keys, value_bytes: args.value_bytes };
         let members = before.cluster.members().iter().chain(after.cluster.members());
         let names = members.map(|member| (member.id(), member.name.as_str())).collect();
         let moves = pair_moves(&moves, &names, before.ring.layout().slots(), items);
@@ -239,7 +238,7 @@ impl<'a> Plan<'a> {
         table.words("what", |&(what, _)| what.to_owned());
         table.numbers("slots", |(_, total)| total.slots, thousands).headed("SLOTS MOVED");
         table.numbers("least", |(_, total)| total.least, rounded).headed("IDEAL");
-        table.numbers("ratio", |(_, total)| total.ratio, thousandths).headed("RATIO");
+        table.numbers("ratio", |(_, total)| total.ratio, thousandths);
         table
             .numbers("misplaced", |(_, total)| total.misplaced, thousands)
             .headed("BETWEEN OTHERS");

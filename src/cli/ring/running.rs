@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// and which members aren't doing their share at the moment.
 pub(super) fn cluster(args: &ClientArgs) -> Result<Cluster, CliError> {
     let node = args.node().map_err(with_alternative)?;
-    let address = node.address();
+    let address = &node.address;
     let reply = node.ask("stats ring").map_err(with_alternative)?;
     let (RingStatistics { members, .. }, ring) = RingStatistics::read_with_ring(&reply)
         .map_err(|why| CliError::failed(format!("{address} has no ring: {why}")))?;

@@ -5,10 +5,10 @@ use super::cluster_args::RingClusterArgs;
 use clap::Args;
 use ringcached_ring::Ring;
 use ringcached_ring::analysis::{Balance, Load};
+use ringcached_terminal::CliError;
 use ringcached_terminal::numbers::BAR_WIDTH;
 use ringcached_terminal::numbers::{counted, percent, thousands, thousandths};
 use ringcached_terminal::output::{self, Format, TableBuilder, TextTable};
-use ringcached_terminal::{CliError, Exit};
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -30,7 +30,7 @@ const NEXT: &str = "
 next: with the same options, `ring plan --add name=NAME` shows what one more node would move,
 and `ring owner KEY` shows where a key lives";
 
-pub(crate) fn run(args: &ShowArgs, format: Format) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &ShowArgs, format: Format) -> Result<(), CliError> {
     let cluster = args.cluster.cluster()?;
     let picture = Picture { loads: cluster.loads(), cluster: &cluster, ring: cluster.ring() };
     let report = picture.report();
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &ShowArgs, format: Format) -> Result<Exit, CliError> {
     if format.is_for_people() {
         output::note(NEXT);
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// A ring with the load of each node.

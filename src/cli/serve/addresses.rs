@@ -57,13 +57,9 @@ pub(super) fn warnings(listen: &[String]) -> impl Iterator<Item = String> {
 /// Checks whether this machine has an address, at any free port: a running node may have the usual one.
 pub(super) fn check(flag: &str, mut address: SocketAddr) -> Result<(), CliError> {
     address.set_port(0);
-    match TcpListener::bind(address) {
-        Ok(_) => Ok(()),
-        Err(why) => Err(CliError::usage(format!(
-            "{flag} {}: cannot listen on this address: {why}",
-            address.ip()
-        ))),
-    }
+    let ip = address.ip();
+    let refused = |why| format!("{flag} {ip}: cannot listen on this address: {why}");
+    TcpListener::bind(address).map(drop).map_err(|why| CliError::usage(refused(why)))
 }
 
 /// Removes memcached's prefixes and returns the address, with the TLS mode if a prefix names one.

@@ -26,10 +26,10 @@ pub(crate) use process::{AnnounceFileDraft, allow_connections};
 pub(crate) use users::in_file as users_in_file;
 
 use crate::getopt::CommandLine;
+use crate::reach;
 use args::{ClusterArgs, ListenOrOff};
 use config::ServePlan;
 use notify::ServiceManager;
-use process::AnnounceFile;
 use reload::Reloader;
 use ringcached_admin::Admin;
 use ringcached_connections::Stop;
@@ -135,18 +135,19 @@ pub(crate) fn run(
     signals
         .spawn_handler(running.stopper(), handing_over, reloader, Arc::clone(&manager))
         .map_err(CliError::failed)?;
-    let _pid = pid_file.map(write_pid).transpose()?;
+    let _pid =
+        pid_file.map(|file| file.publish(&format!("{}\n", std::process::id()))).transpose()?;
     let _ports = port_file.map(|file| file.publish(&ports(running.addresses()))).transpose()?;
     let serves = wait_for_serving(&running, &manager);
-    let stopper = running.stopper();
     let _ready = match serves {
         Ok(true) => {
             manager.started();
-            announce_serving(args, ready_file, &running, admin.as_ref(), no_peers.as_deref())?
+            output::note(banner(args, &running, admin.as_ref(), no_peers.as_deref()));
+            ready_file.map(|file| file.publish(&ready(&running, admin.as_ref()))).transpose()?
         }
         Ok(false) => None,
         Err(_) => {
-            stopper.stop(Stop::Now);
+            running.stopper().stop(Stop::Now);
             None
         }
     };
@@ -154,18 +155,6 @@ pub(crate) fn run(
     log.finish();
     ended.map_err(CliError::failed)?;
     serves.map(|_| Exit::Ok)
-}
-
-/// Reports on stderr and in the ready file that the node serves.
-fn announce_serving<'a>(
-    args: &ServeArgs,
-    ready_file: Option<AnnounceFileDraft<'a>>,
-    running: &Running,
-    admin: Option<&Admin>,
-    no_peers: Option<&str>,
-) -> Result<Option<AnnounceFile<'a>>, CliError> {
-    output::note(banner(args, running, admin, no_peers));
-    ready_file.map(|file| write_ready(file, running, admin)).transpose()
 }
 
 /// Waits until the node serves; false if it is stopped before. If joining takes long, the log names
@@ -205,10 +194,6 @@ fn refused(why: &StartError) -> CliError {
     }
 }
 
-fn write_pid(file: AnnounceFileDraft<'_>) -> Result<AnnounceFile<'_>, CliError> {
-    file.publish(&format!("{}\n", std::process::id()))
-}
-
 /// The client ports in memcached's format.
 fn ports(addresses: &[SocketAddr]) -> String {
     let family = |at: &SocketAddr| if at.is_ipv6() { "INET6" } else { "INET" };
@@ -216,11 +201,8 @@ fn ports(addresses: &[SocketAddr]) -> String {
     lines.collect::<Vec<_>>().concat()
 }
 
-fn write_ready<'a>(
-    file: AnnounceFileDraft<'a>,
-    running: &Running,
-    admin: Option<&Admin>,
-) -> Result<AnnounceFile<'a>, CliError> {
+/// The content of the ready file.
+fn ready(running: &Running, admin: Option<&Admin>) -> String {
     let ready = json!({
         "node_id": running.id().to_string(),
         "client": running.addresses().first().map(SocketAddr::to_string),
@@ -228,7 +210,7 @@ fn write_ready<'a>(
         "admin": admin.map(|admin| admin.address().to_string()),
         "pid": std::process::id(),
     });
-    file.publish(&format!("{ready}\n"))
+    format!("{ready}\n")
 }
 
 /// The start message: version, addresses, state of the ring, and a command to try.
@@ -272,9 +254,8 @@ fn banner(
         // `nc` cannot speak TLS.
         _ if running.tls().is_some() => {}
         (Some(at), _) => {
-            let ip = reachable(at);
-            let port = at.port();
-            lines.push(format!("try      {talk} | nc {ip} {port}"));
+            let at = reach::from_this_machine(*at);
+            lines.push(format!("try      {talk} | nc {} {}", at.ip(), at.port()));
         }
         (None, Some(path)) => lines.push(format!("try      {talk} | nc -U {}", path.display())),
         (None, None) => {}
@@ -307,14 +288,5 @@ fn ring_line(running: &Running) -> String {
         (members, serving) => {
             format!("ring     {members} members, {slots} slots: {serving} serving")
         }
-    }
-}
-
-/// The address at which programs on this machine reach the node.
-fn reachable(address: &SocketAddr) -> String {
-    match address {
-        SocketAddr::V4(at) if at.ip().is_unspecified() => "127.0.0.1".to_owned(),
-        SocketAddr::V6(at) if at.ip().is_unspecified() => "::1".to_owned(),
-        _ => address.ip().to_string(),
     }
 }

@@ -33,19 +33,16 @@ impl Secrets {
             peers.map_err(|why| CliError::usage(format!("certificates for other nodes: {why}")))?;
         Ok(|| {
             let secret = secret.flatten().map(|renew| renew());
-            let admin = admin.map(|renew| {
-                renew();
-                "the admin port will use the new certificates".to_owned()
-            });
-            let tls = tls.map(|renew| {
-                renew();
-                "new connections will use the new certificates".to_owned()
-            });
-            let peers = peers.map(|renew| {
-                renew();
-                "new links to other nodes will use the new certificates".to_owned()
-            });
+            let admin = renew(admin, "the admin port");
+            let tls = renew(tls, "new connections");
+            let peers = renew(peers, "new links to other nodes");
             [secret, tls, admin, peers].into_iter().flatten().collect()
         })
     }
+}
+
+/// Puts certificates into use, if there are any, and says so of their `user`.
+fn renew(renewal: Option<impl FnOnce()>, user: &str) -> Option<String> {
+    renewal?();
+    Some(format!("{user} will use the new certificates"))
 }

@@ -3,7 +3,6 @@
 use ringcached_node::FLASH_BYTES_MIN;
 use ringcached_terminal::numbers::binary_bytes;
 use ringcached_terminal::units;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -42,12 +41,6 @@ impl FromStr for SizedFile {
             ));
         }
         Ok(Self { path: path.into(), bytes })
-    }
-}
-
-impl fmt::Display for SizedFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.path.display(), self.bytes)
     }
 }
 

@@ -10,7 +10,7 @@ use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifier
 use crossterm::terminal;
 use ringcached_report::{ClusterReport, Traffic};
 use ringcached_terminal::output::{self, Format};
-use ringcached_terminal::{CliError, Exit, units};
+use ringcached_terminal::{CliError, units};
 use screen::Screen;
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -45,16 +45,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HISTORY_MAX: usize = 500;
 
 /// Shows the cluster until the user quits. Without a terminal it prints the figures once.
-pub(crate) fn run(args: &TopArgs) -> Result<Exit, CliError> {
+pub(crate) fn run(args: &TopArgs) -> Result<(), CliError> {
     let operator = Operator::new(&args.admin)?;
     let report = operator.report()?;
     if args.once || !io::stdout().is_terminal() {
-        output::print(|out| {
+        return output::print(|out| {
             write_status(out, &report, Format::Table)?;
             writeln!(out)?;
             tables::misses(&report.misses).write_aligned(out, Format::Table)
-        })?;
-        return Ok(Exit::Ok);
+        });
     }
     let (sender, reports) = sync_channel(1);
     let interval = args.interval.max(INTERVAL_MIN);
@@ -66,8 +65,7 @@ pub(crate) fn run(args: &TopArgs) -> Result<Exit, CliError> {
         }
     });
     let has_colours = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    follow(TopState::new(report, has_colours), &reports).map_err(CliError::output)?;
-    Ok(Exit::Ok)
+    follow(TopState::new(report, has_colours), &reports).map_err(CliError::output)
 }
 
 /// Starts a thread that ends when the process receives SIGTERM.
@@ -124,6 +122,7 @@ const PANELS: [(&str, PanelTable); 6] = [
 ];
 
 /// What the screen shows.
+#[derive(Default)]
 struct TopState {
     report: ClusterReport,
     /// The traffic of the last reports, latest first.
@@ -145,18 +144,7 @@ struct TopState {
 
 impl TopState {
     fn new(report: ClusterReport, has_colours: bool) -> Self {
-        Self {
-            history: VecDeque::from([report.traffic]),
-            report,
-            error: None,
-            order: 0,
-            panel: 0,
-            scrolled: 0,
-            page: 0,
-            is_paused: false,
-            shows_help: false,
-            has_colours,
-        }
+        Self { history: [report.traffic].into(), report, has_colours, ..Self::default() }
     }
 
     fn update(&mut self, report: Result<ClusterReport, CliError>) {

@@ -59,7 +59,7 @@ fn headline(state: &TopState) -> ScreenLine {
         Health::Degraded => Color::DarkYellow,
         Health::Critical => Color::DarkRed,
     };
-    let verdict = tint(state, colour).apply(verdict(report.health).to_owned()).bold();
+    let verdict = tint(state, colour).apply(verdict(report.health)).bold();
     ScreenLine::from_iter([verdict, format!("  {}", summary(report)).stylize()])
 }
 

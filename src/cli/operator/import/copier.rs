@@ -30,12 +30,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Copies one server.
 pub(super) struct Copier<'a> {
-    source: &'a ImportSource,
-    destination: &'a Destination,
-    throttle: &'a ImportThrottle,
+    pub(super) source: &'a ImportSource,
+    pub(super) destination: &'a Destination,
+    pub(super) throttle: &'a ImportThrottle,
     /// The version for a server that is not told of the cluster's changes.
-    since: u64,
-    tally: &'a RefCell<ImportTally>,
+    pub(super) since: u64,
+    pub(super) tally: &'a RefCell<ImportTally>,
 }
 
 /// A connection to each side.
@@ -50,17 +50,7 @@ enum CopyError {
     Destination(ClientError),
 }
 
-impl<'a> Copier<'a> {
-    pub(super) fn new(
-        source: &'a ImportSource,
-        destination: &'a Destination,
-        throttle: &'a ImportThrottle,
-        since: u64,
-        tally: &'a RefCell<ImportTally>,
-    ) -> Self {
-        Self { source, destination, throttle, since, tally }
-    }
-
+impl Copier<'_> {
     /// Makes passes over the keys, each over those that the last one has left.
     pub(super) async fn copy_all(&self, max_idle: Option<Duration>) -> Result<(), CliError> {
         let (mut keys, idle) = self.source.list_keys(max_idle).await?;
@@ -73,7 +63,7 @@ impl<'a> Copier<'a> {
             (keys, error) = self.pass(keys).await?;
             retries = if keys.len() < before / 2 { 1 } else { retries + 1 };
             // Without a link, the cluster is asked the same question each time.
-            let may_clear_up = keys.len() > 0 && self.source.fleet_server().is_some();
+            let may_clear_up = keys.len() > 0 && self.source.fleet_server.is_some();
             match error {
                 Some(error)
                     if retries > RETRIES_MAX && keys.len() == before || error.is_lasting() =>
@@ -137,7 +127,7 @@ impl<'a> Copier<'a> {
 
         let bytes = batch.iter().map(|spooled| u64::from(spooled.bytes)).sum();
         self.throttle.admit(batch.len(), bytes).await;
-        let since = match self.source.fleet_server() {
+        let since = match &self.source.fleet_server {
             Some(server) => self.destination.version_for(server, destination).await,
             None => Ok(None),
         };

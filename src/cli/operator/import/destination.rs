@@ -17,7 +17,7 @@ const VERSIONS_AGE_MAX: Duration = Duration::from_millis(500);
 pub(super) struct Destination {
     address: String,
     access: ClientBuilder,
-    version_at_start: u64,
+    pub(super) version_at_start: u64,
     versions: RefCell<FleetVersions>,
 }
 
@@ -29,8 +29,8 @@ struct FleetVersions {
 
 impl Destination {
     pub(super) async fn open(node: ClientPort) -> Result<Self, CliError> {
-        let address = node.address().to_owned();
-        let access = node.builder().clone().timeout(PATIENCE);
+        let ClientPort { address, builder } = node;
+        let access = builder.timeout(PATIENCE);
         let versions =
             async { FleetVersions::ask(&RemoteServer::open(&access, &address).await?).await };
         let mut versions = versions.await.map_err(|why| match why {
@@ -49,10 +49,6 @@ impl Destination {
 
     pub(super) fn explain(&self, why: ClientError) -> CliError {
         explained(&self.address, why)
-    }
-
-    pub(super) fn version_at_start(&self) -> u64 {
-        self.version_at_start
     }
 
     /// The name under which the cluster passes its changes on to a server, if it does.

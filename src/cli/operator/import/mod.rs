@@ -100,21 +100,24 @@ async fn run(args: &ImportArgs) -> Result<(ImportSummary, Vec<CliError>), CliErr
     let destination = Destination::open(args.client.node()?).await?;
     let found = args.from.iter().map(|address| ImportSource::find(address, &access, &destination));
     let mut sources: Vec<ImportSource> = try_join_all(found).await?.into_iter().flatten().collect();
-    sources.sort_by(|one, other| one.address().cmp(other.address()));
-    sources.dedup_by(|one, other| one.address() == other.address());
-    let checkpoint = Checkpoint::open(args.checkpoint.clone(), destination.version_at_start())?;
+    sources.sort_by(|one, other| one.address.cmp(&other.address));
+    sources.dedup_by(|one, other| one.address == other.address);
+    let checkpoint = Checkpoint::open(args.checkpoint.clone(), destination.version_at_start)?;
     warn_of_unlinked(&sources);
     let throttle = ImportThrottle::new(args.limit, args.rate);
     let tallies: Vec<_> =
         sources.iter().map(|source| RefCell::new(ImportTally::new(source))).collect();
     let copies = sources.iter().zip(&tallies).map(async |(source, tally)| {
-        if checkpoint.is_done(source.address()) {
-            tally.borrow_mut().skip();
+        if checkpoint.is_done(&source.address) {
+            // An earlier run has copied this server.
+            tally.borrow_mut().keys = 0;
             return Ok(());
         }
-        let copier = Copier::new(source, &destination, &throttle, checkpoint.since(), tally);
+        let since = checkpoint.since();
+        let copier =
+            Copier { source, destination: &destination, throttle: &throttle, since, tally };
         copier.copy_all(args.max_idle).await?;
-        checkpoint.mark_done(source.address())
+        checkpoint.mark_done(&source.address)
     });
     let results = tokio::select! {
         results = join_all(copies) => results,
@@ -129,11 +132,11 @@ async fn run(args: &ImportArgs) -> Result<(ImportSummary, Vec<CliError>), CliErr
 }
 
 fn warn_of_unlinked(sources: &[ImportSource]) {
-    if let Some(source) = sources.iter().find(|source| source.fleet_server().is_none()) {
+    if let Some(source) = sources.iter().find(|source| source.fleet_server.is_none()) {
         output::note(format!(
             "note: the cluster does not pass its changes on to {}. If clients already use the cluster, \
              list the old servers in the config file first",
-            source.address()
+            source.address
         ));
     }
 }

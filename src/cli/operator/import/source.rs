@@ -20,11 +20,12 @@ const KEYS_SLACK: u64 = 10_000_000;
 
 /// A memcached, or one node of a cluster.
 pub(super) struct ImportSource {
-    address: String,
+    pub(super) address: String,
     access: ClientBuilder,
     /// The name under which the cluster passes its changes on to it.
-    fleet_server: Option<String>,
-    items: u64,
+    pub(super) fleet_server: Option<String>,
+    /// About how many keys it is going to list.
+    pub(super) items: u64,
     /// Its clock when it was found, in Unix seconds.
     time_s: u64,
 }
@@ -43,11 +44,8 @@ impl ImportSource {
                 "{address} lacks the meta commands of memcached 1.6.10"
             )));
         }
-        let ring = server
-            .command("stats ring")
-            .await
-            .ok()
-            .and_then(|answer| ClusterRing::read(&answer).ok());
+        let answer = server.command("stats ring").await.ok();
+        let ring = answer.and_then(|answer| ClusterRing::read(&answer).ok());
         let nodes = match &ring {
             Some(ring) if ring.servers().count() > 1 => ring.servers().collect(),
             _ => vec![address],
@@ -69,19 +67,6 @@ impl ImportSource {
             })
         };
         try_join_all(nodes.into_iter().map(describe)).await
-    }
-
-    pub(super) fn address(&self) -> &str {
-        &self.address
-    }
-
-    pub(super) fn fleet_server(&self) -> Option<&str> {
-        self.fleet_server.as_deref()
-    }
-
-    /// About how many keys it is going to list.
-    pub(super) fn items(&self) -> u64 {
-        self.items
     }
 
     pub(super) async fn connect(&self) -> Result<RemoteServer, ClientError> {

@@ -1,7 +1,7 @@
 //! Counts what an import has done with each key, and puts that into words.
 
 use super::source::ImportSource;
-use ringcached_terminal::numbers::{binary_bytes, rounded, seconds, thousands};
+use ringcached_terminal::numbers::{binary_bytes, counted, rounded, seconds, thousands};
 use ringcached_terminal::output::{TableBuilder, TextTable};
 use serde::Serialize;
 use std::time::Duration;
@@ -30,16 +30,11 @@ pub(super) struct ImportTally {
 impl ImportTally {
     pub(super) fn new(source: &ImportSource) -> Self {
         Self {
-            server: source.address().to_owned(),
-            keys: source.items(),
-            is_linked: source.fleet_server().is_some(),
+            server: source.address.clone(),
+            keys: source.items,
+            is_linked: source.fleet_server.is_some(),
             ..Self::default()
         }
-    }
-
-    /// Notes that an earlier run has copied the server.
-    pub(super) fn skip(&mut self) {
-        self.keys = 0;
     }
 
     pub(super) fn sum(tallies: impl Iterator<Item = Self>) -> Self {
@@ -121,13 +116,11 @@ impl ImportSummary {
             (doubted, format!("clients may have changed them in the cluster. {doubt_advice}")),
         ];
         let left_out = left_out.into_iter().filter(|&(count, _)| count > 0);
-        let left_out =
-            left_out.map(|(count, why)| format!("Left out {}, because {why}.", items(count)));
-        let result = format!("Imported {} in {}.", items(imported), seconds(self.elapsed_s));
+        let left_out = left_out.map(|(count, why)| {
+            format!("Left out {}, because {why}.", counted(count as usize, "item"))
+        });
+        let imported = counted(imported as usize, "item");
+        let result = format!("Imported {imported} in {}.", seconds(self.elapsed_s));
         [result].into_iter().chain(left_out).collect()
     }
-}
-
-fn items(count: u64) -> String {
-    ringcached_terminal::numbers::counted(count as usize, "item")
 }
