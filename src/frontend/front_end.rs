@@ -8,7 +8,6 @@ use ringcached_calls::OverviewCell;
 use ringcached_remotes::Remotes;
 use ringcached_replication::{ClusterClock, Flushes, ReplicationParts, Worker};
 use ringcached_telemetry::{BatchMarks, RecentRequesters, RequestStats, Watchers};
-use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -76,10 +75,4 @@ pub struct ThreadFrontEnd {
     pub(crate) worker: Rc<Worker>,
     pub(crate) marks: BatchMarks,
     pub(crate) spare_batches: SpareBatches,
-}
-
-impl fmt::Debug for ThreadFrontEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ThreadFrontEnd").field("worker", &self.worker).finish_non_exhaustive()
-    }
 }

@@ -139,12 +139,6 @@ pub struct NodeCertificate {
     verifier: Arc<AuthorityVerifier>,
 }
 
-impl fmt::Debug for NodeCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeCertificate").field("proof", &self.proof).finish_non_exhaustive()
-    }
-}
-
 impl NodeCertificate {
     /// Creates the certificate for the present secrets, and for the operator's certificates if there
     /// are any. A later one can be passed to [`LaneLinks::renew`](super::LaneLinks::renew).

@@ -57,7 +57,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{fmt, io};
+use std::io;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, spawn_local};
 use tokio::time::timeout;
@@ -143,7 +143,7 @@ impl<H: PeerHandler + ?Sized> PeerHandler for Arc<H> {
 pub(crate) const BULK_IN: u16 = BULK_LANE - 1;
 
 /// The configuration of a lane.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LaneConfig {
     /// The certificate and keys that this node presents.
     pub certificate: NodeCertificate,
@@ -432,19 +432,5 @@ impl RunningLane {
     async fn drive(self: Rc<Self>) {
         let accept = |accepted| drop(spawn_local(run::accept(Rc::clone(&self), accepted)));
         poll_fn(|context| self.endpoint.borrow_mut().poll(context, &*self.handler, accept)).await;
-    }
-}
-
-impl fmt::Debug for Lane {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lane").field("address", &self.shared.address).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for LaneLinks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LaneLinks")
-            .field("hello", &self.shared.config.hello)
-            .finish_non_exhaustive()
     }
 }

@@ -22,7 +22,7 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
-use std::{fmt, mem, thread};
+use std::{mem, thread};
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -137,12 +137,6 @@ impl Drop for ProcessWatch {
         if thread::panicking() {
             mem::forget(Rc::clone(&self.shared));
         }
-    }
-}
-
-impl fmt::Debug for ProcessWatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ProcessWatch").field("watched", &self.watched.len()).finish_non_exhaustive()
     }
 }
 

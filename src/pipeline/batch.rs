@@ -13,7 +13,6 @@ use ringcached_delivery::{ReplyRoom, RequestAnswer, RequestSet, Value};
 use ringcached_protocol::item::{Failure, Op, Request, Response, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_ring::KeyHash;
-use std::fmt;
 use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -49,7 +48,7 @@ pub type RoomWait = Pin<Box<dyn Future<Output = Option<Reserved>>>>;
 
 /// The requests that arrive together on one connection, from the first one until the last reply is written. `S` is
 /// the [state](BatchSender::State) of each.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct HeldBatch<S = ()> {
     /// Empty while the sender has them.
     requests: RequestSet<S>,
@@ -71,7 +70,6 @@ pub struct HeldBatch<S = ()> {
 }
 
 /// Where the reply to a request goes, and in what form.
-#[derive(Debug)]
 struct ReplyPlace {
     /// The local replies up to here come before it.
     at: usize,
@@ -411,16 +409,4 @@ pub fn render_response(
 #[inline]
 fn bit_of(key: KeyHash) -> u128 {
     1 << (key.0 % u64::from(u128::BITS))
-}
-
-impl fmt::Debug for BatchStage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Here => "Here",
-            Self::Sent => "Sent",
-            Self::Delivering => "Delivering",
-            Self::Reserving(_) => "Reserving",
-            Self::Reserved => "Reserved",
-        })
-    }
 }

@@ -36,7 +36,6 @@ const DEFAULT_LIMITS: NodeLimits = NodeLimits { payload_bytes_max: 1 << 20, cas_
 const SPARE_BATCHES_MAX: usize = 64;
 
 /// The state of a proxy on one thread.
-#[derive(Debug)]
 pub struct ProxyThread {
     proxy: Proxy,
     number: usize,

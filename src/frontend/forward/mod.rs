@@ -36,7 +36,6 @@ use ringcached_pipeline::{BatchSender, RoomWait};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{BatchGuard, Worker};
 use router::OwnerRouter;
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -284,11 +283,5 @@ impl Drop for Forwarding {
             delivery.discard(self.worker.clock().now(), &mut self.worker.removals());
             self.end();
         }
-    }
-}
-
-impl fmt::Debug for Forwarding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Forwarding").field("terms", &self.terms).finish_non_exhaustive()
     }
 }

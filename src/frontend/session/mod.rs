@@ -42,7 +42,6 @@ use waiting::WaitingBatch;
 
 /// Handles the requests of one connection. An idle session takes at most 64 bytes, because there may
 /// be ten thousand of them.
-#[derive(Debug)]
 pub struct Session {
     thread: Rc<ThreadFrontEnd>,
     /// None without a socket.
@@ -51,7 +50,7 @@ pub struct Session {
 }
 
 /// Where a session stands in its input.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct InputState {
     reader: RequestReader,
     /// The version of the rate limits that the gate knows.
@@ -69,7 +68,6 @@ struct InputState {
 const PROXY_GREETINGS: [&[u8]; 3] = [b"set auth 0 -1 ", b"stats ring seed\r\n", b"multiplex "];
 
 /// A request that takes more than one step.
-#[derive(Debug)]
 enum Unfinished<M = Box<MuxSession>> {
     /// The head of a write whose large value is still to arrive, and when it was read.
     Value(Vec<u8>, Timestamp),

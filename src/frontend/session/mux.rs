@@ -33,7 +33,7 @@ use std::time::Duration;
 const HELD_BYTES_UNDER_PRESSURE: usize = 32 << 10;
 
 /// The state of a multiplexed connection.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct MuxSession {
     waiting: FuturesUnordered<SetAside>,
     /// The batches that have replies to write.
@@ -68,7 +68,6 @@ struct ToldView {
 }
 
 /// A batch until it is ready, with the bytes that it holds.
-#[derive(Debug)]
 struct SetAside(Option<(Box<WaitingBatch>, usize)>);
 
 impl Future for SetAside {

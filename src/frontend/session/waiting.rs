@@ -9,7 +9,6 @@ use ringcached_pipeline::{BatchReport, HeldBatch, RepliesWritten};
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use std::cell::RefCell;
-use std::fmt;
 use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -19,7 +18,6 @@ const SPARE_BATCHES_MAX: usize = 64;
 
 /// The replies of a batch, from the first that has to wait until the last is written. It is large, so it stays in one
 /// box, which is used again.
-#[derive(Debug)]
 pub(crate) struct WaitingBatch {
     requests: HeldBatch<RouteState>,
     forwarding: Forwarding,
@@ -42,7 +40,7 @@ pub(super) struct WaitingFlush {
 }
 
 /// The batches of one thread that are over.
-#[derive(Debug, Default)]
+#[derive(Default)]
 #[expect(clippy::vec_box, reason = "a session keeps its batch in that box")]
 pub(crate) struct SpareBatches(RefCell<Vec<Box<WaitingBatch>>>);
 
@@ -189,11 +187,5 @@ impl WaitingBatch {
     #[inline]
     pub(super) fn forwarded(&self) -> usize {
         self.requests.sent_bytes() + self.forwarding.held()
-    }
-}
-
-impl fmt::Debug for WaitingFlush {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("WaitingFlush").field("result", &self.result).finish_non_exhaustive()
     }
 }

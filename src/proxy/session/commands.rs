@@ -52,7 +52,6 @@ pub(super) enum RelayedCommand {
 }
 
 /// The reply to a [`RelayedCommand`], which a task of its own delivers in pieces.
-#[derive(Debug)]
 pub(super) struct RemoteReply {
     pieces: Receiver<ReplyPiece>,
     next: Option<ReplyPiece>,

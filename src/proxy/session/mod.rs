@@ -31,7 +31,6 @@ use std::task::Waker;
 const SEED: u64 = 0;
 
 /// Handles the requests of one connection.
-#[derive(Debug)]
 pub struct ProxySession {
     thread: Rc<ProxyThread>,
     /// None without a socket.
@@ -76,7 +75,7 @@ struct DetachedProxySession {
     large_head: Option<Vec<u8>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 enum AwaitedReply {
     #[default]
     None,

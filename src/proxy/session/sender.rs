@@ -15,7 +15,6 @@ use std::task::{Context, Poll, Waker};
 use tokio::time::timeout;
 
 /// Sends one batch. If it is dropped, the writes that the nodes have already are finished all the same.
-#[derive(Debug)]
 pub(super) struct ProxySender {
     thread: Rc<ProxyThread>,
     pace: BatchPace,
