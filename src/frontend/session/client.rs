@@ -3,7 +3,7 @@
 use super::waiting::SpareBatches;
 use crate::front_end::{FrontEnd, ThreadFrontEnd};
 use ringcached_access::{GateClient, Rights, Users};
-use ringcached_connections::{ClientAddress, ConnectionRecord, Output};
+use ringcached_connections::{ClientAddress, ConnectionRecord};
 use ringcached_protocol::item::{Op, Timestamp, Wanted};
 use ringcached_replication::{Accounting, Worker};
 use ringcached_telemetry::{BatchMarks, Clock, Counters, RecentRequesters, Requester};
@@ -149,12 +149,5 @@ impl GateClient for ClientContext<'_> {
 
     fn count_errors(&self, op: &Op<'_>, wanted: Wanted, requests: u32) {
         self.accounting().count_errors(op, wanted, requests);
-    }
-}
-
-/// Writes a reply, unless the client wants none.
-pub(super) fn answer(noreply: bool, text: &[u8], out: &mut Output) {
-    if !noreply {
-        out.bytes().extend_from_slice(text);
     }
 }

@@ -39,6 +39,10 @@ impl<'s, 'a> NodeSink<'s, 'a> {
         let client = self.client();
         let unfinished = match sequel {
             Sequel::Continue => return Step::Done(used),
+            Sequel::Reply(text) => {
+                self.out.bytes().extend_from_slice(text);
+                return Step::Done(used);
+            }
             Sequel::EndBatch => return Step::FlushReplies(used),
             Sequel::Close => return Step::Close(used),
             Sequel::Watch(watcher) => Unfinished::Watch(watcher),

@@ -5,24 +5,19 @@ use ringcached_connections::Output;
 use ringcached_protocol::memcache::text::{Refusal, reply};
 use std::io::Write;
 
-/// Writes the list of nodes.
+/// Writes the list of nodes, and returns the end of the reply.
 ///
 /// A node without a cluster uses its start time as the version of the list. Clients thus accept
 /// the list of a restarted node as newer, perhaps with another port.
-pub(super) fn config(client: ClientContext<'_>, out: &mut Output) {
-    let out = out.bytes();
+pub(super) fn config(client: ClientContext<'_>, out: &mut Output) -> &'static [u8] {
     if client.may_discover_nodes()
         && let Some((version, entries)) = client.front().node.discovery()
     {
-        write_config(version, &entries, out);
+        let nodes = format!("{version}\n{entries}\n");
+        // Writing to memory does not fail.
+        let _ = write!(out.bytes(), "CONFIG cluster 0 {}\r\n{nodes}\r\n", nodes.len());
+        reply::END
     } else {
-        out.extend_from_slice(Refusal::Unknown.reply());
+        Refusal::Unknown.reply()
     }
-}
-
-fn write_config(version: u32, addresses: &str, out: &mut Vec<u8>) {
-    let nodes = format!("{version}\n{addresses}\n");
-    // Writing to memory does not fail.
-    let _ = write!(out, "CONFIG cluster 0 {}\r\n{nodes}\r\n", nodes.len());
-    out.extend_from_slice(reply::END);
 }

@@ -5,7 +5,7 @@
 
 use super::Sequel;
 use crate::session::batch::RequestBatch;
-use crate::session::client::{ClientContext, answer};
+use crate::session::client::ClientContext;
 use ringcached_access::KeyPrefixes;
 use ringcached_access::decoded_prefix;
 use ringcached_connections::Output;
@@ -30,12 +30,10 @@ pub(super) fn prefix(
     out: &mut Output,
 ) -> Sequel {
     let Some(prefix) = decoded_prefix(encoded) else {
-        answer(false, Refusal::BadLine.reply(), out);
-        return Sequel::Continue;
+        return Sequel::Reply(Refusal::BadLine.reply());
     };
     if !has_room_to_flush(batch.client(), keys, &prefix) {
-        answer(false, TOO_MANY_PREFIXES, out);
-        return Sequel::Continue;
+        return Sequel::Reply(TOO_MANY_PREFIXES);
     }
     text(batch, &KeyPrefixes::of([&*prefix]), Some(0), false, out)
 }
@@ -74,9 +72,9 @@ pub(in crate::session) fn multiplexed(
         FlushTiming::Late(accepted_ms) => Some(flush_late(client, keys, accepted_ms)),
     };
     let done = MuxResult::Done(Response { outcome: Outcome::Deleted, ..Response::NOT_FOUND });
-    flush_everywhere(batch, &ReplyFormat::Mux(format), out, apply, |out| {
-        format.write(done, out.bytes());
-    });
+    let mut confirmation = Vec::new();
+    format.write(done, &mut confirmation);
+    flush_everywhere(batch, &ReplyFormat::Mux(format), confirmation, out, apply);
 }
 
 /// `delay` is none if the client has sent an invalid one.
@@ -90,16 +88,15 @@ pub(super) fn text(
     let client = batch.client();
     client.counters().cmd_flush.add(1);
     if !client.front().settings.flush_enabled {
-        answer(noreply, NOT_ALLOWED, out);
-        return Sequel::Continue;
+        return Sequel::reply_unless(noreply, NOT_ALLOWED);
     }
     let Some(delay) = delay else {
-        answer(noreply, Refusal::BadExptime.reply(), out);
-        return Sequel::Continue;
+        return Sequel::reply_unless(noreply, Refusal::BadExptime.reply());
     };
     let format = ReplyFormat::Line { noreply };
     let apply = || flush(client, keys, end_of_delay(delay, client.now()));
-    flush_everywhere(batch, &format, out, apply, |out| answer(noreply, reply::OK, out))
+    let confirmation = if noreply { Vec::new() } else { reply::OK.to_vec() };
+    flush_everywhere(batch, &format, confirmation, out, apply)
 }
 
 pub(super) fn binary(
@@ -115,18 +112,18 @@ pub(super) fn binary(
     }
     client.counters().cmd_flush.add(1);
     let apply = || flush(client, keys, end_of_delay(request.extra_32(0) as i32, client.now()));
-    flush_everywhere(batch, &request.reply_format(), out, apply, |out| {
-        binary::reply::status_unless_quiet(out.bytes(), request, Status::Done);
-    })
+    let mut confirmation = Vec::new();
+    binary::reply::status_unless_quiet(&mut confirmation, request, Status::Done);
+    flush_everywhere(batch, &request.reply_format(), confirmation, out, apply)
 }
 
-/// Flushes this node by `apply`, and makes the reply that `confirm` writes wait for the others.
+/// Flushes this node by `apply`, and makes the `confirmation` wait for the others.
 fn flush_everywhere(
     batch: &mut RequestBatch<'_>,
     format: &ReplyFormat<'_>,
+    mut confirmation: Vec<u8>,
     out: &mut Output,
     apply: impl FnOnce() -> Option<FlushOrder>,
-    confirm: impl FnOnce(&mut Output),
 ) -> Sequel {
     let client = batch.client();
     if let Some(failure) = client.worker().write_refusal() {
@@ -134,13 +131,11 @@ fn flush_everywhere(
         format.render_failure(failure, out.bytes());
         return Sequel::Continue;
     }
-    let from = out.bytes().len();
-    confirm(out);
-    let Some(order) = apply() else { return Sequel::Continue };
-    if !client.worker().is_clustered() {
+    let Some(order) = apply().filter(|_| client.worker().is_clustered()) else {
+        out.bytes().append(&mut confirmation);
         return Sequel::Continue;
-    }
-    batch.await_flush(order, format, out.bytes().split_off(from));
+    };
+    batch.await_flush(order, format, confirmation);
     Sequel::EndBatch
 }
 

@@ -47,9 +47,7 @@ impl ItemDump {
         from: Option<WalkPosition>,
         permit: OwnedSemaphorePermit,
     ) -> Self {
-        let items_left = usize::MAX;
-        let bytes_left = usize::MAX;
-        Self { _permit: Some(permit), form, from, items_left, bytes_left }
+        Self { _permit: Some(permit), form, from, items_left: usize::MAX, bytes_left: usize::MAX }
     }
 
     /// Creates a list of up to `limit` keys; zero means as many as fit.

@@ -3,7 +3,7 @@
 use super::Sequel;
 use super::item_dump::{DumpFormat, ItemDump};
 use super::tuning::{self, number};
-use crate::session::client::{ClientContext, answer};
+use crate::session::client::ClientContext;
 use ringcached_connections::Output;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
@@ -38,8 +38,7 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
         }
         _ => Refusal::Unknown.reply(),
     };
-    answer(false, text, out);
-    Sequel::Continue
+    Sequel::Reply(text)
 }
 
 fn start_dump(
@@ -49,23 +48,19 @@ fn start_dump(
     out: &mut Output,
 ) -> Sequel {
     if !client.front().settings.dump_enabled {
-        let text: &[u8] = if form == DumpFormat::Mgdump {
+        return Sequel::Reply(if form == DumpFormat::Mgdump {
             b"ERROR mgdump not allowed\r\n"
         } else {
             b"ERROR metadump not allowed\r\n"
-        };
-        answer(false, text, out);
-        return Sequel::Continue;
+        });
     }
     let Some(classes) = Classes::parse(classes) else {
-        answer(false, Refusal::BadClass.reply(), out);
-        return Sequel::Continue;
+        return Sequel::Reply(Refusal::BadClass.reply());
     };
     let Ok(permit) = Arc::clone(&client.front().dump_permits).try_acquire_owned() else {
-        answer(false, b"BUSY currently processing crawler request\r\n", out);
-        return Sequel::Continue;
+        return Sequel::Reply(b"BUSY currently processing crawler request\r\n");
     };
-    answer(false, reply::OK, out);
+    out.bytes().extend_from_slice(reply::OK);
     let from = (classes == Classes::WithItems).then(WalkPosition::default);
     Sequel::Dump(ItemDump::new(form, from, permit))
 }

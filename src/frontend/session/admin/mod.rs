@@ -11,7 +11,7 @@ mod tuning;
 mod watching;
 
 use super::batch::RequestBatch;
-use super::client::{ClientContext, answer};
+use super::client::ClientContext;
 use crate::node_commands::{CertificateRefresh, ShutdownMode};
 use crate::settings::MEMORY_BYTES_MAX;
 use item_dump::ItemDump;
@@ -35,6 +35,8 @@ const MEBIBYTES_PLAUSIBLE_MAX: u32 = 1_000_000_000;
 /// What the session does after a command.
 pub(super) enum Sequel {
     Continue,
+    /// It writes this reply, or the end of one, and goes on.
+    Reply(&'static [u8]),
     /// The replies so far go out first, and other connections get a turn.
     EndBatch,
     Close,
@@ -42,6 +44,12 @@ pub(super) enum Sequel {
     Watch(Arc<Watcher>),
     /// The connection goes on in the multiplexed protocol.
     Multiplex,
+}
+
+impl Sequel {
+    fn reply_unless(noreply: bool, text: &'static [u8]) -> Self {
+        if noreply { Self::Continue } else { Self::Reply(text) }
+    }
 }
 
 /// Executes a text command.
@@ -54,36 +62,33 @@ pub(super) fn text(
     let client = batch.client();
     match *admin {
         AdminCommand::FlushAll { delay, noreply } => {
-            return flush::text(batch, keys_of(gate), delay, noreply, out);
+            flush::text(batch, keys_of(gate), delay, noreply, out)
         }
-        AdminCommand::FlushPrefix(prefix) => {
-            return flush::prefix(batch, keys_of(gate), prefix, out);
-        }
+        AdminCommand::FlushPrefix(prefix) => flush::prefix(batch, keys_of(gate), prefix, out),
         AdminCommand::Version => {
-            let line = [b"VERSION ", VERSION.as_bytes(), reply::CRLF].concat();
-            out.bytes().extend_from_slice(&line);
+            out.bytes().extend_from_slice(&[b"VERSION ", VERSION.as_bytes()].concat());
+            Sequel::Reply(reply::CRLF)
         }
         AdminCommand::Verbosity { level, noreply } => {
             set_verbosity(client, level);
-            answer(noreply, reply::OK, out);
+            Sequel::reply_unless(noreply, reply::OK)
         }
         AdminCommand::MemoryLimit { mebibytes, noreply } => {
-            answer(noreply, limit_memory(client, mebibytes), out);
+            Sequel::reply_unless(noreply, limit_memory(client, mebibytes))
         }
-        AdminCommand::Quit => return Sequel::Close,
-        AdminCommand::Shutdown(mode) => return shut_down(client, mode, out),
-        AdminCommand::Stats(args) => return stats::text(client, args, out),
-        AdminCommand::Slabs(args) => answer(false, log_tuning(client, "slabs", slabs(args)), out),
-        AdminCommand::Lru(args) => answer(false, log_tuning(client, "lru", lru(args)), out),
-        AdminCommand::Extstore(args) => answer(false, extstore(client, args), out),
-        AdminCommand::Crawler(args) => return lru_crawler::text(client, args, out),
-        AdminCommand::Watch(args) => return watching::text(client, args, out),
-        AdminCommand::RefreshCertificates => answer(false, refresh_certificates(client), out),
-        AdminCommand::Remote(command) => return remote::text(batch, command, out),
-        AdminCommand::Multiplex(version) => return multiplex(version, out),
-        AdminCommand::ConfigCluster => cluster::config(client, out),
+        AdminCommand::Quit => Sequel::Close,
+        AdminCommand::Shutdown(mode) => shut_down(client, mode),
+        AdminCommand::Stats(args) => stats::text(client, args, out),
+        AdminCommand::Slabs(args) => Sequel::Reply(log_tuning(client, "slabs", slabs(args))),
+        AdminCommand::Lru(args) => Sequel::Reply(log_tuning(client, "lru", lru(args))),
+        AdminCommand::Extstore(args) => Sequel::Reply(extstore(client, args)),
+        AdminCommand::Crawler(args) => lru_crawler::text(client, args, out),
+        AdminCommand::Watch(args) => watching::text(client, args, out),
+        AdminCommand::RefreshCertificates => Sequel::Reply(refresh_certificates(client)),
+        AdminCommand::Remote(command) => remote::text(batch, command, out),
+        AdminCommand::Multiplex(version) => multiplex(version, out),
+        AdminCommand::ConfigCluster => Sequel::Reply(cluster::config(client, out)),
     }
-    Sequel::Continue
 }
 
 /// Executes a binary command.
@@ -124,10 +129,10 @@ pub(super) fn binary(
 fn multiplex(version: u64, out: &mut Output) -> Sequel {
     if version != MUX_VERSION {
         let line = format!("CLIENT_ERROR this node only multiplexes in version {MUX_VERSION}\r\n");
-        answer(false, line.as_bytes(), out);
+        out.bytes().extend_from_slice(line.as_bytes());
         return Sequel::Continue;
     }
-    answer(false, reply::OK, out);
+    out.bytes().extend_from_slice(reply::OK);
     Sequel::Multiplex
 }
 
@@ -175,18 +180,14 @@ fn limit_memory(client: ClientContext<'_>, mebibytes: u32) -> &'static [u8] {
     reply::OK
 }
 
-fn shut_down(client: ClientContext<'_>, mode: Option<&[u8]>, out: &mut Output) -> Sequel {
+fn shut_down(client: ClientContext<'_>, mode: Option<&[u8]>) -> Sequel {
     if !client.front().settings.shutdown_enabled {
-        answer(false, b"SERVER_ERROR: shutdown not enabled\r\n", out);
-        return Sequel::Continue;
+        return Sequel::Reply(b"SERVER_ERROR: shutdown not enabled\r\n");
     }
     let (shutdown_mode, effect) = match mode {
         None => (ShutdownMode::Now, "stopping immediately"),
         Some(b"graceful") => (ShutdownMode::Graceful, "stopping after the requests in flight"),
-        Some(_) => {
-            answer(false, b"CLIENT_ERROR invalid shutdown mode\r\n", out);
-            return Sequel::Continue;
-        }
+        Some(_) => return Sequel::Reply(b"CLIENT_ERROR invalid shutdown mode\r\n"),
     };
     client.log_change("shutdown", effect);
     client.front().node.shut_down(shutdown_mode);

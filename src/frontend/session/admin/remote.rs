@@ -4,7 +4,7 @@
 use super::Sequel;
 use super::flush::TOO_MANY_PREFIXES;
 use crate::session::batch::RequestBatch;
-use crate::session::client::{ClientContext, answer};
+use crate::session::client::ClientContext;
 use ringcached_access::KeyPrefixes;
 use ringcached_access::decoded_prefix;
 use ringcached_connections::Output;
@@ -25,12 +25,11 @@ pub(super) fn text(
     let client = batch.client();
     match command {
         RemoteCommand::Hello { node, generation, region } => {
-            answer(false, hello(client, NodeId(node), generation, region), out);
+            Sequel::Reply(hello(client, NodeId(node), generation, region))
         }
-        RemoteCommand::Flush(prefix) => return flush(batch, prefix, out),
+        RemoteCommand::Flush(prefix) => flush(batch, prefix, out),
         RemoteCommand::Import => import_versions(client, out),
     }
-    Sequel::Continue
 }
 
 /// A cluster that passed its changes on to itself would delete whatever is written.
@@ -70,20 +69,17 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
     let client = batch.client();
     let format = ReplyFormat::Line { noreply: false };
     let Some(prefix) = decoded_prefix(encoded) else {
-        answer(false, Refusal::BadLine.reply(), out);
-        return Sequel::Continue;
+        return Sequel::Reply(Refusal::BadLine.reply());
     };
     if !may_flush(client) {
-        answer(false, NEEDS_LOGIN, out);
-        return Sequel::Continue;
+        return Sequel::Reply(NEEDS_LOGIN);
     }
     if let Some(failure) = client.worker().write_refusal() {
         format.render_failure(failure, out.bytes());
         return Sequel::Continue;
     }
     if !client.worker().store().flushes().has_room_to_flush(&prefix) {
-        answer(false, TOO_MANY_PREFIXES, out);
-        return Sequel::Continue;
+        return Sequel::Reply(TOO_MANY_PREFIXES);
     }
     let keys = KeyPrefixes::of([&*prefix]);
     let flushes = &client.front().flushes;
@@ -93,18 +89,16 @@ fn flush(batch: &mut RequestBatch<'_>, encoded: &[u8], out: &mut Output) -> Sequ
         warn!("remote flush by {requester}: {line}");
     }
     let order = flushes.for_remote(&keys, client.now());
-    let from = out.bytes().len();
-    answer(false, reply::OK, out);
     if !client.worker().is_clustered() {
-        return Sequel::Continue;
+        return Sequel::Reply(reply::OK);
     }
-    batch.await_flush(order, &format, out.bytes().split_off(from));
+    batch.await_flush(order, &format, reply::OK.to_vec());
     Sequel::EndBatch
 }
 
 /// Lists the version for imports from each server of a fleet, and as `now` the one that keeps an import
 /// from any other server from undoing later changes.
-fn import_versions(client: ClientContext<'_>, out: &mut Output) {
+fn import_versions(client: ClientContext<'_>, out: &mut Output) -> Sequel {
     let store = client.worker().store();
     let now = client.front().cluster_clock.now();
     let floor =
@@ -117,5 +111,5 @@ fn import_versions(client: ClientContext<'_>, out: &mut Output) {
             stat(server, client.front().remotes.import_version(target.id(), now).0);
         }
     }
-    out.bytes().extend_from_slice(reply::END);
+    Sequel::Reply(reply::END)
 }

@@ -26,7 +26,7 @@ pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Ou
         Some(b"detail") => detail(client, args.next(), out),
         Some(b"ring" | b"cluster") if !client.may_discover_nodes() => Refusal::Unknown.reply(),
         Some(b"keys") => key_page(client, args, out),
-        Some(b"cachedump") => return cachedump(client, args, out),
+        Some(b"cachedump") => return cachedump(client, args),
         _ => {
             let mut report = StatsWriter::lines(out.bytes());
             let topic: &[u8] = match (topic, args.next()) {
@@ -87,31 +87,20 @@ fn key_page(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -
     reply::END
 }
 
-fn cachedump(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
-    match cachedump_limit(client, args) {
-        Ok(limit) => Sequel::Dump(ItemDump::cachedump(limit)),
-        Err(text) => {
-            out.bytes().extend_from_slice(text);
-            Sequel::Continue
-        }
-    }
-}
-
-/// The number of items to list, or an error reply.
-fn cachedump_limit(client: ClientContext<'_>, mut args: Tokens<'_>) -> Result<u32, &'static [u8]> {
+fn cachedump(client: ClientContext<'_>, mut args: Tokens<'_>) -> Sequel {
     let (Some(class), Some(limit)) = (args.next(), args.next()) else {
-        return Err(Refusal::StatsCachedump.reply());
+        return Sequel::Reply(Refusal::StatsCachedump.reply());
     };
     let (Some(class), Some(limit)) = (count(class), count(limit)) else {
-        return Err(Refusal::BadLine.reply());
+        return Sequel::Reply(Refusal::BadLine.reply());
     };
     if !client.front().settings.dump_enabled {
-        return Err(b"CLIENT_ERROR stats cachedump not allowed\r\n");
+        return Sequel::Reply(b"CLIENT_ERROR stats cachedump not allowed\r\n");
     }
     match class {
-        1 => Ok(limit),
-        0 | 2..=63 => Err(reply::END),
-        _ => Err(b"CLIENT_ERROR Illegal slab id\r\n"),
+        1 => Sequel::Dump(ItemDump::cachedump(limit)),
+        0 | 2..=63 => Sequel::Reply(reply::END),
+        _ => Sequel::Reply(b"CLIENT_ERROR Illegal slab id\r\n"),
     }
 }
 
@@ -131,15 +120,7 @@ pub(super) fn binary(client: ClientContext<'_>, request: &BinaryRequest<'_>, out
                 binary::reply::statistic(out.bytes(), header, b"detailed", &text);
                 true
             }
-            Some(b"on") => {
-                client.front().stats.prefixes.enable();
-                true
-            }
-            Some(b"off") => {
-                client.front().stats.prefixes.disable();
-                true
-            }
-            _ => false,
+            action => detail(client, action, out) == reply::OK,
         },
         Some(b"ring" | b"cluster") if !client.may_discover_nodes() => false,
         topic => {

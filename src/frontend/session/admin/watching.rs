@@ -5,22 +5,11 @@ use crate::session::client::ClientContext;
 use ringcached_connections::Output;
 use ringcached_protocol::memcache::Tokens;
 use ringcached_protocol::memcache::text::{Refusal, reply};
-use ringcached_telemetry::{Topics, Watcher};
-use std::sync::Arc;
+use ringcached_telemetry::Topics;
 
-pub(super) fn text(client: ClientContext<'_>, args: Tokens<'_>, out: &mut Output) -> Sequel {
-    let subscribed = subscribe(client, args);
-    out.bytes().extend_from_slice(subscribed.as_ref().err().unwrap_or(&reply::OK));
-    subscribed.map_or(Sequel::Continue, Sequel::Watch)
-}
-
-/// The error is the reply.
-fn subscribe(
-    client: ClientContext<'_>,
-    mut args: Tokens<'_>,
-) -> Result<Arc<Watcher>, &'static [u8]> {
+pub(super) fn text(client: ClientContext<'_>, mut args: Tokens<'_>, out: &mut Output) -> Sequel {
     if !client.front().settings.watch_enabled {
-        return Err(b"CLIENT_ERROR watch commands not allowed\r\n");
+        return Sequel::Reply(b"CLIENT_ERROR watch commands not allowed\r\n");
     }
     let none = Topics::default();
     let topics = if args.rest().trim_ascii().is_empty() {
@@ -28,6 +17,10 @@ fn subscribe(
     } else {
         args.try_fold(none, Topics::with)
     };
-    let topics = topics.ok_or(Refusal::Unknown.reply())?;
-    client.front().watch.join(topics).ok_or(b"WATCHER_TOO_MANY log watcher limit reached\r\n")
+    let Some(topics) = topics else { return Sequel::Reply(Refusal::Unknown.reply()) };
+    let Some(watcher) = client.front().watch.join(topics) else {
+        return Sequel::Reply(b"WATCHER_TOO_MANY log watcher limit reached\r\n");
+    };
+    out.bytes().extend_from_slice(reply::OK);
+    Sequel::Watch(watcher)
 }
