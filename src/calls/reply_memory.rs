@@ -9,7 +9,6 @@ use ringcached_connections::{BUDGET_STEP_BYTES, Budget, Credit, Reserved};
 use ringcached_links::Link;
 use std::cell::OnceCell;
 use std::sync::Arc;
-use tokio::sync::Mutex;
 
 /// Bytes of values that a batch fetches at a time, unless a single value is larger. They are held
 /// until the client has read them.
@@ -40,14 +39,11 @@ pub struct ReplyMemory {
     budget: Arc<Budget>,
     /// Opened at the first use, so that threads without clients take no share of the budget.
     credit: OnceCell<Credit>,
-    /// Held by the batch that is next to get memory. Without it, a batch that has just released
-    /// memory would take it again before those that wait.
-    queue: Mutex<()>,
 }
 
 impl ReplyMemory {
     pub(crate) fn new(budget: &Arc<Budget>) -> Self {
-        Self { budget: Arc::clone(budget), credit: OnceCell::new(), queue: Mutex::default() }
+        Self { budget: Arc::clone(budget), credit: OnceCell::new() }
     }
 
     fn credit(&self) -> &Credit {
@@ -85,15 +81,7 @@ impl ReplyMemory {
         if bytes < FREE_ROOM_BYTES {
             return self.credit().reserve_unchecked(0);
         }
-        let _turn = self.queue.lock().await;
-        let mut wait = None;
-        loop {
-            if let Some(reserved) = self.credit().reserve(bytes) {
-                return reserved;
-            }
-            wait.get_or_insert_with(|| self.budget.begin_wait());
-            pause().await;
-        }
+        self.credit().reserve_in_turn(bytes, pause).await
     }
 }
 

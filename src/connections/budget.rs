@@ -24,6 +24,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicIsize, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
+use tokio::sync::Mutex;
 
 /// Granularity in bytes at which the memory of connections is accounted. Less is not counted, so a
 /// batch that ends within a request costs no accounting. The connection limit bounds what is not
@@ -92,11 +93,6 @@ impl Budget {
         self.accounts().map(|account| account.reserved.load(Relaxed)).sum()
     }
 
-    /// The part of the budget that is not [used](Self::used).
-    pub fn free(&self) -> usize {
-        self.bytes.saturating_sub(self.used())
-    }
-
     /// The part of the budget that replies leave to the requests of clients.
     #[inline]
     pub fn bytes_for_requests(&self) -> usize {
@@ -143,12 +139,11 @@ impl Budget {
         self.bytes_for_requests() as isize
     }
 
-    /// Takes bytes from the pool, if at least `floor` remain in it.
-    fn withdraw(&self, bytes: usize, floor: isize) -> Result<(), OverBudget> {
+    /// Takes bytes from the pool, if at least `floor` remain in it. Returns whether it has.
+    fn withdraw(&self, bytes: usize, floor: isize) -> bool {
         let bytes = bytes as isize;
         let subtract = |pool: isize| (pool - bytes >= floor).then_some(pool - bytes);
-        let taken = self.pool.try_update(Relaxed, Relaxed, subtract);
-        taken.map(drop).map_err(|_| OverBudget)
+        self.pool.try_update(Relaxed, Relaxed, subtract).is_ok()
     }
 
     /// Moves an account's idle credit to the pool, except for `kept_bytes`.
@@ -160,14 +155,14 @@ impl Budget {
     }
 
     /// Covers a reservation that the account's idle credit does not, and adds a chunk for the next
-    /// ones unless the pool is low.
+    /// ones unless the pool is low. Returns false if less than `floor` would remain.
     #[cold]
-    fn lend(&self, account: &CreditAccount, bytes: usize, floor: isize) -> Result<(), OverBudget> {
+    fn lend(&self, account: &CreditAccount, bytes: usize, floor: isize) -> bool {
         self.recall(account, 0);
         let chunk = self.share_bytes.load(Relaxed) / CHUNKS_PER_SHARE;
-        if self.withdraw(bytes + chunk, floor.max(self.low_mark())).is_ok() {
+        if self.withdraw(bytes + chunk, floor.max(self.low_mark())) {
             account.idle.fetch_add(chunk, Relaxed);
-            return Ok(());
+            return true;
         }
         for other in self.accounts() {
             self.recall(other, 0);
@@ -197,6 +192,9 @@ pub struct Credit(Rc<CreditLine>);
 struct CreditLine {
     budget: Arc<Budget>,
     account: Arc<CreditAccount>,
+    /// Held by the batch that is next to get memory. Without it, a batch that has just released
+    /// memory would take it again before those that wait.
+    queue: Mutex<()>,
 }
 
 impl Credit {
@@ -204,7 +202,8 @@ impl Credit {
     /// each of them makes the others' shares smaller.
     #[must_use]
     pub fn new(budget: &Arc<Budget>) -> Self {
-        Self(Rc::new(CreditLine { budget: Arc::clone(budget), account: budget.own_account() }))
+        let account = budget.own_account();
+        Self(Rc::new(CreditLine { budget: Arc::clone(budget), account, queue: Mutex::default() }))
     }
 
     /// The unreserved part of the budget, less the idle credit of other threads.
@@ -212,7 +211,7 @@ impl Credit {
     #[must_use]
     #[inline]
     pub fn free(&self) -> usize {
-        let CreditLine { budget, account } = &*self.0;
+        let CreditLine { budget, account, .. } = &*self.0;
         account.idle.load(Relaxed).saturating_add_signed(budget.pool.load(Relaxed))
     }
 
@@ -226,10 +225,24 @@ impl Credit {
     #[must_use]
     pub fn reserve(&self, bytes: usize) -> Option<Reserved> {
         let bytes = round_to_step(bytes);
-        if bytes > 0 && self.take(bytes, self.0.budget.low_mark()).is_err() {
+        if bytes > 0 && !self.take(bytes, self.0.budget.low_mark()) {
             return None;
         }
         Some(Reserved { credit: self.clone(), bytes })
+    }
+
+    /// Waits until it can [reserve](Self::reserve) this many bytes, in turn with the other users of this
+    /// credit. `pause` gives other threads time to release memory.
+    pub async fn reserve_in_turn(&self, bytes: usize, pause: impl AsyncFn()) -> Reserved {
+        let _turn = self.0.queue.lock().await;
+        let mut wait = None;
+        loop {
+            if let Some(reserved) = self.reserve(bytes) {
+                return reserved;
+            }
+            wait.get_or_insert_with(|| self.0.budget.begin_wait());
+            pause().await;
+        }
     }
 
     /// Reserves memory that the caller has just seen to be [free](Self::free), with plenty to spare.
@@ -261,24 +274,24 @@ impl Credit {
     #[inline]
     fn overdraw(&self, bytes: usize) {
         // Without a floor, this cannot fail.
-        let _ = self.take(bytes, isize::MIN);
+        self.take(bytes, isize::MIN);
     }
 
-    /// Reserves memory if at least `floor` bytes remain free.
+    /// Reserves memory if at least `floor` bytes remain free. Returns whether it has.
     #[inline]
-    fn take(&self, bytes: usize, floor: isize) -> Result<(), OverBudget> {
-        let CreditLine { budget, account } = &*self.0;
+    fn take(&self, bytes: usize, floor: isize) -> bool {
+        let CreditLine { budget, account, .. } = &*self.0;
         let is_covered = budget.pool.load(Relaxed) >= floor
             && account.idle.try_update(Relaxed, Relaxed, |idle| idle.checked_sub(bytes)).is_ok();
-        if !is_covered {
-            budget.lend(account, bytes, floor)?;
+        if !is_covered && !budget.lend(account, bytes, floor) {
+            return false;
         }
         account.reserved.store(account.reserved.load(Relaxed) + bytes, Relaxed);
-        Ok(())
+        true
     }
 
     fn give_back(&self, bytes: usize) {
-        let CreditLine { budget, account } = &*self.0;
+        let CreditLine { budget, account, .. } = &*self.0;
         account.reserved.store(account.reserved.load(Relaxed) - bytes, Relaxed);
         if budget.pool.load(Relaxed) < budget.low_mark() {
             budget.pool.fetch_add(bytes as isize, Relaxed);
@@ -331,10 +344,6 @@ impl Drop for Reserved {
     }
 }
 
-/// The memory budget is exhausted. The reservation stays as it was.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct OverBudget;
-
 /// Rounds down to a multiple of the step, so less than one step costs nothing.
 #[inline]
 pub(super) fn round_to_step(bytes: usize) -> usize {
@@ -367,9 +376,9 @@ mod tests {
         assert!(credit.reserve(52 << 10).is_none());
         let reserved = credit.reserve(48 << 10).unwrap();
         assert!(credit.reserve(BUDGET_STEP_BYTES - 1).is_some(), "under a step is free");
-        assert_eq!(budget.free(), 16 << 10);
+        assert_eq!(budget.used(), 48 << 10);
         drop(reserved);
-        assert_eq!(budget.free(), 64 << 10);
+        assert_eq!(budget.used(), 0);
     }
 
     #[test]

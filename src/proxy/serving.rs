@@ -2,7 +2,7 @@
 
 use crate::figures::{self, RecentFigures};
 use crate::state_file::{StateFile, StateFileHealth};
-use crate::thread::ProxyThread;
+use crate::thread::{ProxySessionFactory, ProxyThread};
 use ringcached_access::Users;
 use ringcached_client::internal::{ClusterClient, StateJournal};
 use ringcached_client::{ClientBuilder, ClientError};
@@ -156,7 +156,8 @@ impl Proxy {
         let proxy = self.clone();
         let budget = Arc::clone(&handle.budget);
         let clients = Clients::start(&config, &handle, listeners, move |number| {
-            ProxyThread::new(&proxy, number, &budget).serve_until(links_kept.clone())
+            let thread = ProxyThread::new(&proxy, number, &budget);
+            ProxySessionFactory { thread, links_kept: links_kept.clone() }
         })?;
         Ok(ServingProxy { proxy: self.clone(), clients, handle, keeps_links })
     }

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::warn;
 
@@ -39,10 +39,7 @@ const SPARE_BATCHES_MAX: usize = 64;
 pub struct ProxyThread {
     proxy: Proxy,
     number: usize,
-    budget: Arc<Budget>,
     credit: Credit,
-    /// Large replies wait for memory in turn.
-    memory_queue: Mutex<()>,
     limits: Cell<Option<NodeLimits>>,
     /// When the thread last ran.
     alive_at: Cell<Timestamp>,
@@ -55,8 +52,9 @@ pub struct ProxyThread {
 
 /// Creates the sessions of a thread, and runs its tasks.
 pub(crate) struct ProxySessionFactory {
-    thread: Rc<ProxyThread>,
-    links_kept: watch::Receiver<()>,
+    pub(crate) thread: Rc<ProxyThread>,
+    /// The tasks end when its sender is dropped.
+    pub(crate) links_kept: watch::Receiver<()>,
 }
 
 impl ProxyThread {
@@ -69,21 +67,12 @@ impl ProxyThread {
         Rc::new(Self {
             proxy: proxy.clone(),
             number,
-            budget: Arc::clone(budget),
             credit: Credit::new(budget),
-            memory_queue: Mutex::default(),
             limits: Cell::default(),
             alive_at: Cell::new(now),
             behind_until: Cell::new((if was_long { now + CATCH_UP } else { now }, false)),
             spare_batches: RefCell::default(),
         })
-    }
-
-    pub(crate) fn serve_until(
-        self: Rc<Self>,
-        links_kept: watch::Receiver<()>,
-    ) -> ProxySessionFactory {
-        ProxySessionFactory { thread: self, links_kept }
     }
 
     /// Does what the thread has to do besides serving its sessions, and never ends. The links to the nodes
@@ -167,15 +156,8 @@ impl ProxyThread {
 
     /// Waits for the memory for some values. One that is larger than half of it has to do with that half.
     pub(crate) async fn reserve(&self, bytes: usize) -> Reserved {
-        let _turn = self.memory_queue.lock().await;
-        let mut wait = None;
-        loop {
-            if let Some(reserved) = self.credit.reserve(bytes.min(BUFFERS_BYTES / 2)) {
-                return reserved;
-            }
-            wait.get_or_insert_with(|| self.budget.begin_wait());
-            sleep(Duration::from_millis(1)).await;
-        }
+        let pause = async || sleep(Duration::from_millis(1)).await;
+        self.credit.reserve_in_turn(bytes.min(BUFFERS_BYTES / 2), pause).await
     }
 
     #[inline]
