@@ -148,11 +148,8 @@ pub(super) fn binary(
         }
         Verb::Flush => {
             let due = due_at(request.extra_32(0) as i32, now);
-            return CommandPlan::Remote(RelayedCommand::Flush {
-                prefix: Vec::new(),
-                due,
-                format: request.reply_format(),
-            });
+            let format = request.reply_format();
+            return CommandPlan::Remote(RelayedCommand::Flush { prefix: Vec::new(), due, format });
         }
         Verb::Version => binary::reply::value(out, header, 0, VERSION.as_bytes()),
         Verb::Verbosity => {

@@ -35,23 +35,30 @@ pub struct ProxySession {
     thread: Rc<ProxyThread>,
     /// None without a socket.
     connection: Option<Arc<ConnectionRecord>>,
-    reader: RequestReader,
+    input: ProxyInput,
     pressure: Pressure,
-    late: LateWrites,
-    presence: ClientPresence,
     /// When the last batch or command began.
     began: Timestamp,
+    awaited: AwaitedReply,
+}
+
+/// Where a session stands in its input. It is all that moves to another thread with the connection.
+#[derive(Default)]
+struct ProxyInput {
+    reader: RequestReader,
+    late: LateWrites,
+    presence: ClientPresence,
     pacing: Pacing,
     /// Whether the socket has input that may have waited for long.
     has_backlog: bool,
     /// The head of a write whose large value is still to arrive.
     large_head: Option<Vec<u8>>,
-    awaited: AwaitedReply,
 }
 
 /// Whether the client still listens.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ClientPresence {
+    #[default]
     Connected,
     /// It was still connected after waiting for so long that it may time out.
     Waiting,
@@ -64,16 +71,6 @@ enum ClientPresence {
 
 /// What another process needs to go on with a session: its position, and its user's name and password.
 type SavedSession = (InputPosition, Option<[Vec<u8>; 2]>);
-
-/// A session that awaits no reply, on its way to another thread.
-struct DetachedProxySession {
-    reader: RequestReader,
-    late: LateWrites,
-    presence: ClientPresence,
-    pacing: Pacing,
-    has_backlog: bool,
-    large_head: Option<Vec<u8>>,
-}
 
 #[derive(Default)]
 enum AwaitedReply {
@@ -95,21 +92,16 @@ impl ProxySession {
     /// Creates a session on the calling thread. Tests have no `connection`.
     #[must_use]
     pub fn new(thread: &Rc<ProxyThread>, connection: Option<&Arc<ConnectionRecord>>) -> Self {
-        let mut reader = RequestReader::new(None);
+        let mut input = ProxyInput::default();
         if let Some(users) = &thread.proxy().0.config.users {
-            reader.require_gate().identify(users, Vec::new());
+            input.reader.require_gate().identify(users, Vec::new());
         }
         Self {
             thread: Rc::clone(thread),
             connection: connection.cloned(),
-            reader,
+            input,
             pressure: Pressure::None,
-            late: LateWrites::default(),
-            presence: ClientPresence::Connected,
             began: Timestamp::default(),
-            pacing: Pacing::default(),
-            has_backlog: false,
-            large_head: None,
             awaited: AwaitedReply::None,
         }
     }
@@ -122,36 +114,36 @@ impl ProxySession {
     ) -> usize {
         let now = self.thread.client().now();
         if self.thread.has_expired_input(now) {
-            self.late.record_expired_input();
+            self.input.late.record_expired_input();
         }
         self.began = now;
-        if self.presence == ClientPresence::Waiting {
-            self.presence = ClientPresence::Connected;
+        if self.input.presence == ClientPresence::Waiting {
+            self.input.presence = ClientPresence::Connected;
         }
         let mut batch = self.thread.new_batch(now);
         let mut sink = ProxySink {
             application: Application::new(&self.thread, self.connection.as_deref()),
             batch: &mut batch,
             pressure: self.pressure,
-            rewrites_max: self.pacing.rewrites_max(),
-            refuses_writes: self.late.are_refused(),
-            is_client_gone: self.presence == ClientPresence::Gone,
-            large_head: &mut self.large_head,
+            rewrites_max: self.input.pacing.rewrites_max(),
+            refuses_writes: self.input.late.are_refused(),
+            is_client_gone: self.input.presence == ClientPresence::Gone,
+            large_head: &mut self.input.large_head,
             command: None,
         };
-        let Progress { used, next } = read(&mut self.reader, &mut sink);
+        let Progress { used, next } = read(&mut self.input.reader, &mut sink);
         // A command for the nodes only begins in a batch that has nothing else.
         if let Some(reply) = sink.command {
             self.thread.recycle(batch);
             self.awaited = AwaitedReply::Command(reply);
             return used;
         }
-        if self.presence == ClientPresence::Gone {
+        if self.input.presence == ClientPresence::Gone {
             *batch = HeldBatch::default();
         }
-        let mut sender = ProxySender::new(&self.thread, self.pacing.pace());
+        let mut sender = ProxySender::new(&self.thread, self.input.pacing.pace());
         batch.send(&mut sender);
-        self.late.end_batch(next == Next::Write);
+        self.input.late.end_batch(next == Next::Write);
         self.awaited = AwaitedReply::Batch(batch, sender, next);
         used
     }
@@ -176,13 +168,14 @@ impl ProxySession {
                     );
                     write_answer(&self.thread, &one.request, &one.format, one.answer, out);
                 });
-                let has_more = has_more_input || self.has_backlog || matches!(then, Next::Body(_));
+                let has_more =
+                    has_more_input || self.input.has_backlog || matches!(then, Next::Body(_));
                 let elapsed = self.thread.client().now().since(self.began);
                 let report = BatchReport { elapsed, rewrites: batch.rewrites(), has_failed };
-                self.pacing.record(report, self.thread.deadline());
+                self.input.pacing.record(report, self.thread.deadline());
                 // A client that never pauses has caught up once a whole read has succeeded.
                 if !has_more || has_waited && !has_failed && !has_more_input {
-                    self.pacing.catch_up();
+                    self.input.pacing.catch_up();
                 }
                 if written == RepliesWritten::Some {
                     return Next::Write;
@@ -216,7 +209,7 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn input_was_paused(&mut self, pause: Pause) {
-        self.late.record_pause(pause, PAUSE_MAX);
+        self.input.late.record_pause(pause, PAUSE_MAX);
     }
 
     /// A client gives up by closing its connection, and may then write newer values on another. So input that
@@ -226,11 +219,12 @@ impl ConnectionHandler for ProxySession {
         let now = self.thread.client().now();
         let is_slow = matches!(self.awaited, AwaitedReply::Batch(..))
             && self.thread.is_long(now.since(self.began));
-        if self.thread.is_behind(now) || is_slow || self.pacing.is_overdue() || self.has_backlog {
+        let has_waited = self.input.pacing.is_overdue() || self.input.has_backlog;
+        if self.thread.is_behind(now) || is_slow || has_waited {
             let SocketState { has_input, has_hung_up } = look();
-            self.has_backlog = has_input;
+            self.input.has_backlog = has_input;
             if has_hung_up {
-                self.late.record_hang_up();
+                self.input.late.record_hang_up();
             }
         }
     }
@@ -238,7 +232,7 @@ impl ConnectionHandler for ProxySession {
     #[inline]
     fn watches_for_hang_up(&self) -> bool {
         let is_connected =
-            matches!(self.presence, ClientPresence::Connected | ClientPresence::Waiting);
+            matches!(self.input.presence, ClientPresence::Connected | ClientPresence::Waiting);
         match &self.awaited {
             AwaitedReply::None => false,
             AwaitedReply::Batch(batch, sender, _) => {
@@ -252,11 +246,11 @@ impl ConnectionHandler for ProxySession {
         if let AwaitedReply::Batch(_, sender, _) = &mut self.awaited {
             sender.hang_up();
         }
-        let has_timed_out = self.presence == ClientPresence::Waiting;
-        self.presence = ClientPresence::HungUp;
-        if has_timed_out && (has_more_input || self.large_head.is_some()) {
-            self.presence = ClientPresence::Gone;
-            self.late.record_hang_up();
+        let has_timed_out = self.input.presence == ClientPresence::Waiting;
+        self.input.presence = ClientPresence::HungUp;
+        if has_timed_out && (has_more_input || self.input.large_head.is_some()) {
+            self.input.presence = ClientPresence::Gone;
+            self.input.late.record_hang_up();
             match &mut self.awaited {
                 AwaitedReply::Batch(batch, sender, _) => {
                     **batch = HeldBatch::default();
@@ -269,7 +263,7 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn request_bytes(&self, input: &[u8]) -> Option<usize> {
-        self.reader.request_bytes(input)
+        self.input.reader.request_bytes(input)
     }
 
     fn answer(&mut self, input: &[u8], out: &mut Output) -> Progress {
@@ -281,7 +275,7 @@ impl ConnectionHandler for ProxySession {
     }
 
     fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress {
-        let head = self.large_head.take().unwrap_or_default();
+        let head = self.input.large_head.take().unwrap_or_default();
         let used = self.read_batch(|reader, sink| {
             reader.read_large_value(&head, body, sink);
             Progress { used: 0, next: Next::Read }
@@ -299,12 +293,13 @@ impl ConnectionHandler for ProxySession {
 
     fn drop_input(&mut self, input: &[u8]) {
         let is_closing = matches!(self.awaited, AwaitedReply::Batch(.., Next::Close));
-        if self.large_head.is_some() || is_closing {
+        if self.input.large_head.is_some() || is_closing {
             return;
         }
         let client = self.thread.client();
         let application = Application::new(&self.thread, self.connection.as_deref());
-        self.reader.drop_input(input, application, SEED, |key| client.remove_later(key.bytes()));
+        let reader = &mut self.input.reader;
+        reader.drop_input(input, application, SEED, |key| client.remove_later(key.bytes()));
     }
 
     fn abandon(&mut self) {
@@ -316,17 +311,17 @@ impl ConnectionHandler for ProxySession {
             AwaitedReply::Batch(batch, sender, _) => batch.is_ready(sender, waker),
             AwaitedReply::Command(reply) => reply.is_ready(waker),
             AwaitedReply::None => {
-                return self.reader.gate().is_some_and(|gate| gate.is_login_checked(waker));
+                return self.input.reader.gate().is_some_and(|gate| gate.is_login_checked(waker));
             }
         };
         // On a busy machine, the time at which a hang-up is noticed says nothing about how long the client waited.
         // The engine can go by that time, because a lock that it undoes needlessly is reported as not taken. Here,
         // a mistake would drop the replies of a client that still reads them.
         if !is_ready
-            && self.presence == ClientPresence::Connected
+            && self.input.presence == ClientPresence::Connected
             && self.thread.client().now().since(self.began) >= CLIENT_TIMEOUT_MIN
         {
-            self.presence = ClientPresence::Waiting;
+            self.input.presence = ClientPresence::Waiting;
         }
         is_ready
     }
@@ -335,23 +330,23 @@ impl ConnectionHandler for ProxySession {
         if !matches!(self.awaited, AwaitedReply::None) {
             return None;
         }
-        input.extend(self.large_head.take().unwrap_or_default());
-        let position = self.reader.position();
-        let login = self.reader.gate().and_then(|gate| gate.credentials());
+        input.extend(self.input.large_head.take().unwrap_or_default());
+        let position = self.input.reader.position();
+        let login = self.input.reader.gate().and_then(|gate| gate.credentials());
         let saved: SavedSession = (position, login.map(|pair| pair.map(<[u8]>::to_vec)));
         bincode::encode_to_vec(saved, standard()).ok()
     }
 
     fn resume(&mut self, saved: &[u8]) {
         // Without a session, the connection has waited for this process to start, and nobody knows how long.
-        self.has_backlog = saved.is_empty();
+        self.input.has_backlog = saved.is_empty();
         let Ok(((position, login), _)) =
             bincode::decode_from_slice::<SavedSession, _>(saved, standard())
         else {
             return;
         };
-        self.reader.resume_at(position);
-        if let (Some([name, password]), Some(gate)) = (login, self.reader.gate()) {
+        self.input.reader.resume_at(position);
+        if let (Some([name, password]), Some(gate)) = (login, self.input.reader.gate()) {
             let application = Application::new(&self.thread, self.connection.as_deref());
             gate.log_in_again(application, &name, &password);
         }
@@ -363,34 +358,20 @@ impl ConnectionHandler for ProxySession {
         if has_old_input || !matches!(self.awaited, AwaitedReply::None) {
             return None;
         }
-        Some(Box::new(DetachedProxySession {
-            reader: std::mem::take(&mut self.reader),
-            late: self.late,
-            presence: self.presence,
-            pacing: self.pacing,
-            has_backlog: self.has_backlog,
-            large_head: self.large_head.take(),
-        }))
+        Some(Box::new(std::mem::take(&mut self.input)))
     }
 
     fn attach(&mut self, state: DetachedHandler) {
-        let session =
-            state.downcast::<DetachedProxySession>().expect("all threads of a proxy run sessions");
-        self.reader = session.reader;
-        self.late = session.late;
-        self.presence = session.presence;
-        self.pacing = session.pacing;
-        self.has_backlog = session.has_backlog;
-        self.large_head = session.large_head;
+        self.input = *state.downcast().expect("all threads of a proxy run sessions");
     }
 }
 
 impl Drop for ProxySession {
     /// A client that has to wait for memory may give up in the middle of a `set`.
     fn drop(&mut self) {
-        if let Some(head) = &self.large_head {
+        if let Some(head) = &self.input.large_head {
             let client = self.thread.client();
-            self.reader.drop_large_value(head, SEED, |key| client.remove_later(key.bytes()));
+            self.input.reader.drop_large_value(head, SEED, |key| client.remove_later(key.bytes()));
         }
     }
 }
