@@ -116,6 +116,13 @@ impl ExecuteCalls {
         matches!(self.turn, Turn::Granted(_))
     }
 
+    /// Routes all requests that need another attempt, which queues their calls.
+    #[inline]
+    pub(super) fn advance_all(&mut self, worker: &Worker, batch: &mut NodeDelivery) {
+        let router = &mut OwnerRouter::new(worker, self);
+        batch.advance_all(worker.now(), router, &mut worker.removals());
+    }
+
     /// Sends the calls that have been queued.
     #[inline]
     pub(super) fn send(&mut self, worker: &Worker, batch: &mut NodeDelivery) {
@@ -159,11 +166,7 @@ impl ExecuteCalls {
     ) -> bool {
         let mut has_progressed = self.poll_turn(waker);
         if has_progressed {
-            batch.advance_all(
-                worker.now(),
-                &mut OwnerRouter::new(worker, self),
-                &mut worker.removals(),
-            );
+            self.advance_all(worker, batch);
             if let Turn::Granted(turn) = mem::take(&mut self.turn) {
                 self.turn = Turn::InUse(turn);
             }
@@ -183,11 +186,7 @@ impl ExecuteCalls {
         {
             self.turn = Turn::None;
             // Writes that were postponed again have found the turn in use, and have to queue for another.
-            batch.advance_all(
-                worker.now(),
-                &mut OwnerRouter::new(worker, self),
-                &mut worker.removals(),
-            );
+            self.advance_all(worker, batch);
             has_progressed = true;
         }
         has_progressed
@@ -209,13 +208,10 @@ impl ExecuteCalls {
             }
             Flight::Unsent => Err(AttemptOutcome::Refused),
         };
-        let outcome = outcome.and_then(|replies| {
-            if leaves_out_live_owner(worker, &replies) {
-                Err(AttemptOutcome::Lost)
-            } else {
-                Ok(replies)
-            }
-        });
+        let outcome = match outcome {
+            Ok(replies) if leaves_out_live_owner(worker, &replies) => Err(AttemptOutcome::Lost),
+            outcome => outcome,
+        };
         if let (Some(mut room), Ok(replies)) = (call.room.take(), &outcome) {
             room.shrink_to(replies.value_bytes());
             self.rooms.push(room);

@@ -42,25 +42,16 @@ pub(super) fn learn(
             state.was_revalidated = held.is_some();
             let value = value.or(held.as_ref().map(|mirror| mirror.value()));
             if let Some((facts, value)) = may_be_mirrored(&response).zip(value) {
-                mirrors.keep(
-                    request.key,
-                    fetch,
-                    &FetchedItem { source, facts, terms, value },
-                    worker.store(),
-                );
+                let item = FetchedItem { source, facts, terms, value };
+                mirrors.keep(request.key, fetch, &item, worker.store());
             } else {
                 mirrors.remove(request.key.hash);
             }
         }
         (_, Some(_)) => mirrors.remove(request.key.hash),
         (Reply::Done(response, Some(_)), None) if state.was_forwarded && worker.keeps_mirrors() => {
-            if let Some(facts) = may_be_mirrored(&response) {
-                mirrors.record_forwarded(
-                    request.key.hash,
-                    facts.cas,
-                    facts.value_len,
-                    worker.store(),
-                );
+            if let Some(ItemFacts { cas, value_len, .. }) = may_be_mirrored(&response) {
+                mirrors.record_forwarded(request.key.hash, cas, value_len, worker.store());
             }
         }
         (_, None) => {}

@@ -71,14 +71,9 @@ pub(crate) struct BatchTerms {
 impl BatchTerms {
     /// Those of a client's batch, or of a proxy's with this deadline.
     #[inline]
-    pub(crate) fn new(worker: &Worker, limit: Option<Timestamp>) -> Self {
+    pub(crate) fn new(worker: &Worker, limit: Option<Timestamp>, pace: BatchPace) -> Self {
         let purpose = if limit.is_some() { BatchPurpose::Relay } else { BatchPurpose::Client };
-        Self { purpose, pace: BatchPace::Usual, timeout_ms: worker.rpc().deadline_ms(), limit }
-    }
-
-    #[inline]
-    pub(crate) fn at_pace(self, pace: BatchPace) -> Self {
-        Self { pace, ..self }
+        Self { purpose, pace, timeout_ms: worker.rpc().deadline_ms(), limit }
     }
 }
 
@@ -86,7 +81,7 @@ impl Forwarding {
     pub(crate) fn new(worker: &Rc<Worker>) -> Self {
         Self {
             worker: Rc::clone(worker),
-            terms: BatchTerms::new(worker, None),
+            terms: BatchTerms::new(worker, None, BatchPace::Usual),
             delivery: None,
             calls: ExecuteCalls::default(),
             filling: None,
@@ -122,20 +117,14 @@ impl Forwarding {
         let BatchTerms { purpose, pace, timeout_ms, limit } = self.terms;
         let now = worker.now();
         let next_write = || worker.next_write_id().0;
-        let delivery = self.delivery.insert(Delivery::new(
-            requests,
-            (purpose, pace),
-            timeout_ms,
-            now,
-            next_write,
-        ));
+        let delivery = Delivery::new(requests, (purpose, pace), timeout_ms, now, next_write);
+        let delivery = self.delivery.insert(delivery);
         if let Some(limit) = limit {
             delivery.deadline_mut().limit_to(limit);
         }
         self.calls.begin();
         if self.filling.is_none() {
-            let router = &mut OwnerRouter::new(worker, &mut self.calls);
-            delivery.advance_all(now, router, &mut worker.removals());
+            self.calls.advance_all(worker, delivery);
         }
     }
 
@@ -238,8 +227,7 @@ impl BatchSender for Forwarding {
         {
             let _batch = resume(&worker, self.terms);
             if is_filled {
-                let router = &mut OwnerRouter::new(&worker, &mut self.calls);
-                delivery.advance_all(worker.now(), router, &mut worker.removals());
+                self.calls.advance_all(&worker, delivery);
             }
             if let Poll::Ready(answered) = self.proceed(waker) {
                 return Poll::Ready(answered);
@@ -256,12 +244,8 @@ impl BatchSender for Forwarding {
         let terms = self.terms;
         Box::pin(async move {
             let pause = async || waiting::sleep_ms(&worker, 1).await;
-            waiting::until_deadline(
-                &worker,
-                terms,
-                worker.rpc().reply_memory().reserve(bytes, pause),
-            )
-            .await
+            let room = worker.rpc().reply_memory().reserve(bytes, pause);
+            waiting::until_deadline(&worker, terms, room).await
         })
     }
 }

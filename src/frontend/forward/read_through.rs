@@ -38,11 +38,8 @@ pub(super) fn begin(
         let is_hidden = worker.removals().has_key(request.key.bytes());
         if depends_on_old_item(&request) && !is_hidden && keys.insert(request.key.hash) {
             let op = Op::Get(Get { unseen: true, ..Get::default() });
-            probes.push(
-                &Request { key: request.key, op, wanted: Wanted::NOTHING },
-                None,
-                ReplyRoom::Shared,
-            );
+            let probe = Request { key: request.key, op, wanted: Wanted::NOTHING };
+            probes.push(&probe, None, ReplyRoom::Shared);
         }
     }
     let worker = Rc::clone(worker);
@@ -83,17 +80,11 @@ async fn fill(worker: &Rc<Worker>, probes: RequestSet<RouteState>) {
                 Expiry::after(ttl.as_secs().try_into().unwrap_or(u32::MAX), now)
             });
             let write = StoreOp::new(StoreMode::Import, value, expiry);
-            let op = Op::Store(StoreOp {
-                flags: *flags,
-                compare: since.map(|version| version.0),
-                ..write
-            });
+            let compare = since.map(|version| version.0);
+            let op = Op::Store(StoreOp { flags: *flags, compare, ..write });
             if Store::item_bytes(key.key, value.len()) <= worker.store().item_bytes_max() {
-                imports.push(
-                    &Request { key, op, wanted: Wanted::NOTHING },
-                    None,
-                    ReplyRoom::Shared,
-                );
+                let import = Request { key, op, wanted: Wanted::NOTHING };
+                imports.push(&import, None, ReplyRoom::Shared);
             }
             if imports.payload_bytes() >= BATCH_BYTES_HIGH || imports.len() >= IMPORTS_HIGH {
                 break;

@@ -52,11 +52,8 @@ fn write_failure(
     if is_miss || format.can_only_miss() {
         client.accounting().count_cause(failure);
         client.counters().failures_as_misses.add(1);
-        return write_answer(
-            client,
-            &AnsweredRequest { answer: RequestAnswer::MISS, ..*answered },
-            out,
-        );
+        let miss = AnsweredRequest { answer: RequestAnswer::MISS, ..*answered };
+        return write_answer(client, &miss, out);
     }
     count_route(client, answered, None);
     client.accounting().record_failure(request, Dialect::of(format), failure);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ringcached_cluster::PlacedKey;
 use ringcached_connections::{BUDGET_STEP_BYTES, Output, Pressure};
 use ringcached_delivery::BatchPace;
-use ringcached_pipeline::render_response;
+use ringcached_pipeline::{LateWrites, Pacing, render_response};
 use ringcached_protocol::item::{
     Get, HashedKey, Meta, Op, Outcome, Request, Response, Timestamp, Wanted, WantedValue,
 };
@@ -53,18 +53,15 @@ impl<'a> RequestBatch<'a> {
     pub(super) fn new(client: ClientContext<'a>, pressure: Pressure) -> Self {
         let accounting = client.accounting();
         let worker = client.worker();
+        let is_short = pressure == Pressure::Replies;
         Self {
             worker,
             client,
             executor: Executor::new(worker),
             accounting,
-            is_clustered: worker.is_clustered() || pressure == Pressure::Replies,
+            is_clustered: worker.is_clustered() || is_short,
             pressure,
-            output_bytes_high: if pressure == Pressure::Replies {
-                BUDGET_STEP_BYTES
-            } else {
-                OUTPUT_BYTES_HIGH
-            },
+            output_bytes_high: if is_short { BUDGET_STEP_BYTES } else { OUTPUT_BYTES_HIGH },
             rewrites_max: usize::MAX,
             relayed_until: None,
             unfinished: None,
@@ -108,13 +105,8 @@ impl<'a> RequestBatch<'a> {
                 || self.pressure == Pressure::Replies
                 || self.worker.remotes().reads_through()
             {
-                return self.serve_read(
-                    &request(),
-                    placed,
-                    primary,
-                    &ReplyFormat::Value(format),
-                    out,
-                );
+                let format = &ReplyFormat::Value(format);
+                return self.serve_read(&request(), placed, primary, format, out);
             }
         }
         let value_len = self.executor.get(key, |item| {
@@ -276,11 +268,8 @@ impl<'a> RequestBatch<'a> {
         }
 
         let now = worker.now();
-        match worker.hot_mirrors().look_up(
-            key,
-            CopyAccess { primary, has_read_lease, now },
-            worker.store(),
-        ) {
+        let access = CopyAccess { primary, has_read_lease, now };
+        match worker.hot_mirrors().look_up(key, access, worker.store()) {
             MirrorLookup::Current(mirror) => {
                 let response = mirror.response(now);
                 let value = response.has_value(request.wanted).then(|| mirror.value());
@@ -366,28 +355,22 @@ impl<'a> RequestBatch<'a> {
     ) {
         let worker = Rc::clone(self.client.worker());
         let flushes = Arc::clone(&self.client.front().flushes);
-        let terms = BatchTerms::new(&worker, self.relayed_until);
+        let terms = BatchTerms::new(&worker, self.relayed_until, BatchPace::Usual);
         let others = Box::pin(async move { flush_others(&worker, &flushes, order, terms).await });
         let format = format.borrowing([b""; 2]);
-        self.unfinished().await_flush(WaitingFlush {
-            others,
-            result: Poll::Pending,
-            confirmation,
-            format,
-        });
+        let flush = WaitingFlush { others, result: Poll::Pending, confirmation, format };
+        self.unfinished().await_flush(flush);
     }
 
-    /// Has the batch end after this many [rewrites](ringcached_pipeline::HeldBatch::rewrites). A proxy does that itself.
+    /// Has the batch end after as many [rewrites](ringcached_pipeline::HeldBatch::rewrites) as `pacing` allows, and
+    /// refuse writes that are late, even on a node that is alone. A proxy does both itself.
     #[inline]
-    pub(super) fn limit_rewrites(&mut self, rewrites_max: usize) {
-        self.rewrites_max = rewrites_max;
-    }
-
-    /// Refuses all writes, even on a node that is alone.
-    #[cold]
-    pub(super) fn refuse_writes(&mut self) {
-        self.worker.mark_requests_old();
-        self.is_clustered = true;
+    pub(super) fn restrict(&mut self, pacing: Pacing, late: LateWrites) {
+        self.rewrites_max = pacing.rewrites_max();
+        if late.are_refused() {
+            self.worker.mark_requests_old();
+            self.is_clustered = true;
+        }
     }
 
     /// Whether any reply has to wait.
@@ -409,7 +392,7 @@ impl<'a> RequestBatch<'a> {
     #[inline]
     pub(super) fn end(self, pace: BatchPace) -> Option<Box<WaitingBatch>> {
         let mut waiting = self.unfinished?;
-        waiting.send(BatchTerms::new(self.worker, self.relayed_until).at_pace(pace));
+        waiting.send(BatchTerms::new(self.worker, self.relayed_until, pace));
         Some(waiting)
     }
 

@@ -2,7 +2,6 @@
 
 use super::mux::{MuxPlace, MuxSession};
 use super::{InputState, Unfinished};
-use ringcached_connections::Pressure;
 use ringcached_pipeline::{LateWrites, Pacing, RequestReader};
 
 /// An [`InputState`] without waiting batches, which belong to their thread.
@@ -17,33 +16,18 @@ pub(super) struct DetachedSession {
 impl DetachedSession {
     /// Empties the state of a session that owes no replies.
     pub(super) fn take(state: &mut InputState) -> Self {
-        let InputState {
-            reader,
-            limits_version,
-            pacing,
-            is_held: _,
-            pressure: _,
-            late,
-            unfinished,
-            waiting,
-        } = std::mem::take(state);
+        let InputState { reader, limits_version, pacing, late, unfinished, waiting, .. } =
+            std::mem::take(state);
         debug_assert!(waiting.is_none(), "its replies would be lost");
         let unfinished = unfinished.map(|request| request.map_mux(|mux| mux.into_place()));
         Self { reader, limits_version, pacing, late, unfinished }
     }
 
     pub(super) fn into_state(self) -> InputState {
+        let Self { reader, limits_version, pacing, late, unfinished } = self;
         let resume = |place| Box::new(MuxSession::at(place));
-        InputState {
-            reader: self.reader,
-            limits_version: self.limits_version,
-            pacing: self.pacing,
-            is_held: false,
-            pressure: Pressure::None,
-            late: self.late,
-            unfinished: self.unfinished.map(|request| Box::new(request.map_mux(resume))),
-            waiting: None,
-        }
+        let unfinished = unfinished.map(|request| Box::new(request.map_mux(resume)));
+        InputState { reader, limits_version, pacing, late, unfinished, ..InputState::default() }
     }
 }
 

@@ -100,13 +100,6 @@ impl Session {
             _ => None,
         }
     }
-
-    fn watcher(&self) -> Option<&Arc<Watcher>> {
-        match self.input.unfinished.as_deref() {
-            Some(Unfinished::Watch(watcher)) => Some(watcher),
-            _ => None,
-        }
-    }
 }
 
 impl ConnectionHandler for Session {
@@ -182,8 +175,7 @@ impl ConnectionHandler for Session {
         } else {
             let timer = BatchTimer::start(client);
             let mut batch = RequestBatch::new(client, state.pressure);
-            batch.limit_rewrites(state.pacing.rewrites_max());
-            state.refuse_late_writes(&mut batch);
+            batch.restrict(state.pacing, state.late);
             let requests = state.reader.requests_in(input);
             let Progress { used, next } = if state.unfinished.is_some() {
                 state.continue_unfinished(client, input, out)
@@ -231,7 +223,7 @@ impl ConnectionHandler for Session {
         };
         let timer = BatchTimer::start(client);
         let mut batch = RequestBatch::new(client, state.pressure);
-        state.refuse_late_writes(&mut batch);
+        batch.restrict(state.pacing, state.late);
         let before = out.len();
         let sink = &mut NodeSink::new(&mut batch, out, &mut state.unfinished);
         state.reader.read_large_value(&head, body, sink);
@@ -311,7 +303,7 @@ impl ConnectionHandler for Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        if let Some(watcher) = self.watcher() {
+        if let Some(Unfinished::Watch(watcher)) = self.input.unfinished.as_deref() {
             self.thread.front.watch.leave(watcher);
         }
         // A client that has to wait for memory may give up in the middle of a `set`.
@@ -331,13 +323,6 @@ impl InputState {
     ) -> Option<(&'a mut MuxSession, MuxClient<'a>)> {
         let Some(Unfinished::Mux(mux)) = self.unfinished.as_deref_mut() else { return None };
         Some((mux, MuxClient { context, gate: self.reader.gate(), pressure: self.pressure }))
-    }
-
-    #[inline]
-    fn refuse_late_writes(&self, batch: &mut RequestBatch<'_>) {
-        if self.late.are_refused() {
-            batch.refuse_writes();
-        }
     }
 
     /// Takes over changes of the users and rate limits since the last batch. Returns false if the

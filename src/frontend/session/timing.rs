@@ -44,11 +44,8 @@ impl<'a> BatchTimer<'a> {
         let requests = take_requests(self.client);
         let elapsed = self.began.elapsed();
         let stats = &self.client.front().stats;
-        stats.latencies[self.client.worker().number()].record(
-            RequestPath::Local,
-            requests,
-            elapsed,
-        );
+        let thread = self.client.worker().number();
+        stats.latencies[thread].record(RequestPath::Local, requests, elapsed);
         if stats.slow_log.is_slow(self.queued + elapsed) {
             self.log(elapsed, requests, protocol, input);
         }
@@ -125,7 +122,7 @@ impl LocalPart {
 }
 
 /// Times the wait of a batch for other nodes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WaitTimer {
     local: LocalPart,
     /// None while the client takes the replies so far.
@@ -135,19 +132,6 @@ pub(super) struct WaitTimer {
     protocol: Protocol,
     /// The start of the input, if the batch waits for a flush.
     input: Box<[u8]>,
-}
-
-impl Default for WaitTimer {
-    #[inline]
-    fn default() -> Self {
-        Self {
-            local: LocalPart::default(),
-            began: None,
-            requests: RequestCounts::default(),
-            protocol: Protocol::Text,
-            input: Box::default(),
-        }
-    }
 }
 
 /// A wait that is over, but whose requests have yet to be counted.

@@ -29,9 +29,10 @@ pub use tokens::Tokens;
 pub const VERSION: &str = "1.6.45";
 
 /// The protocol of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
     /// Text lines: the classic and the meta commands.
+    #[default]
     Text,
     /// The binary protocol, with headers of 24 bytes.
     Binary,

@@ -83,13 +83,7 @@ impl PeerServer {
         let notify: &NotifyLane = &(Arc::new(notify) as _);
         Self {
             disk_waits: DiskWaits::new(notify),
-            requests: RequestServer::new(
-                worker,
-                &parts.cluster_clock,
-                &parts.telemetry.stats,
-                &parts.telemetry.delays,
-                notify,
-            ),
+            requests: RequestServer::new(parts, worker, notify),
             copies: CopyReceiver::new(parts, worker),
             reads: ReadSharing::new(parts),
             refills: Refills::default(),

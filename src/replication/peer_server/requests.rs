@@ -2,6 +2,7 @@
 
 use super::jobs::{Jobs, NotifyLane};
 use crate::cluster_clock::ClusterClock;
+use crate::wiring::ReplicationParts;
 use crate::worker::Worker;
 use crate::worker::accounting::{Accounting, Dialect};
 use crate::worker::flash_wait::FlashWait;
@@ -37,18 +38,12 @@ struct Job {
 }
 
 impl RequestServer {
-    pub(super) fn new(
-        worker: &Rc<Worker>,
-        cluster_clock: &ClusterClock,
-        stats: &Arc<RequestStats>,
-        delays: &Arc<Delays>,
-        notify: &NotifyLane,
-    ) -> Self {
+    pub(super) fn new(parts: &ReplicationParts, worker: &Rc<Worker>, notify: &NotifyLane) -> Self {
         Self {
             worker: Rc::clone(worker),
-            cluster_clock: cluster_clock.clone(),
-            stats: Arc::clone(stats),
-            delays: Arc::clone(delays),
+            cluster_clock: parts.cluster_clock.clone(),
+            stats: Arc::clone(&parts.telemetry.stats),
+            delays: Arc::clone(&parts.telemetry.delays),
             jobs: Jobs::new(notify),
             jobs_bytes: 0,
         }
@@ -61,17 +56,11 @@ impl RequestServer {
         worker.store().flash()?;
         let requests =
             message.requests.iter().map(|&ForwardedRequest { key, op, wanted, tag, .. }| {
-                (
-                    Request { key: worker.router().hashed(key), op, wanted },
-                    tag.is_some_and(|tag| !tag.attempt.is_first()),
-                )
+                let is_repeated = tag.is_some_and(|tag| !tag.attempt.is_first());
+                (Request { key: worker.router().hashed(key), op, wanted }, is_repeated)
             });
-        FlashWait::begin(
-            worker,
-            message.role,
-            requests,
-            self.room_on(link).min(message.room_bytes as usize),
-        )
+        let room_bytes = self.room_on(link).min(message.room_bytes as usize);
+        FlashWait::begin(worker, message.role, requests, room_bytes)
     }
 
     fn room_on(&self, link: &Link) -> usize {

@@ -351,12 +351,8 @@ impl<'a> ReplyBuilder<'a> {
     ) {
         if !waits.is_empty() {
             let only_deletes = matches!(request.op, Op::Delete(_));
-            self.awaited.push(AwaitedCopies {
-                position,
-                waits,
-                may_retry: tag.is_some(),
-                only_deletes,
-            });
+            let may_retry = tag.is_some();
+            self.awaited.push(AwaitedCopies { position, waits, may_retry, only_deletes });
         }
     }
 
