@@ -5,6 +5,7 @@
 //! searched when the earliest time that was ever asked for has come.
 
 use ringcached_protocol::item::Timestamp;
+use slab::Slab;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::task::Waker;
@@ -14,8 +15,7 @@ use tokio::time::sleep;
 /// All timers of a worker.
 #[derive(Debug, Default)]
 pub struct WorkerTimers {
-    entries: RefCell<Vec<Option<(Timestamp, Waker)>>>,
-    free: RefCell<Vec<usize>>,
+    entries: RefCell<Slab<Option<(Timestamp, Waker)>>>,
     /// No timer is due before this time.
     next: Cell<Option<Timestamp>>,
     next_changed: Notify,
@@ -41,9 +41,9 @@ impl WorkerTimers {
             return;
         }
         let mut entries = self.entries.borrow_mut();
-        let due = entries.iter_mut().filter_map(|entry| entry.take_if(|(at, _)| *at <= now));
+        let due = entries.iter_mut().filter_map(|(_, entry)| entry.take_if(|(at, _)| *at <= now));
         let due: Vec<_> = due.collect();
-        self.next.set(entries.iter().flatten().map(|&(at, _)| at).min());
+        self.next.set(entries.iter().flat_map(|(_, entry)| entry).map(|&(at, _)| at).min());
         drop(entries);
         for (_, waker) in due {
             waker.wake();
@@ -61,11 +61,7 @@ pub struct Timer {
 impl Timer {
     /// Creates a timer that is not set yet.
     pub fn new(timers: &Rc<WorkerTimers>) -> Self {
-        let entry = timers.free.borrow_mut().pop().unwrap_or_else(|| {
-            let mut entries = timers.entries.borrow_mut();
-            entries.push(None);
-            entries.len() - 1
-        });
+        let entry = timers.entries.borrow_mut().insert(None);
         Self { timers: Rc::clone(timers), entry }
     }
 
@@ -88,8 +84,7 @@ impl Timer {
 
 impl Drop for Timer {
     fn drop(&mut self) {
-        self.cancel();
-        self.timers.free.borrow_mut().push(self.entry);
+        self.timers.entries.borrow_mut().remove(self.entry);
     }
 }
 
@@ -139,6 +134,6 @@ mod tests {
             timers.next_changed.notified().now_or_never().is_some()
         };
         assert_eq!([20, 30, 10].map(is_disturbed_by), [true, false, true]);
-        assert_eq!(timers.entries.borrow().len(), 1, "entries are reused");
+        assert_eq!(Timer::new(&timers).entry, 0, "entries are reused");
     }
 }

@@ -110,13 +110,8 @@ impl Acceptor {
         let SuspendedConnection { socket, input, unsent, session } = connection;
         let socket = TcpStream::from(socket);
         let peer = socket.peer_addr().map_or(ClientAddress::Unix, ClientAddress::from);
-        self.assign_to_worker(
-            socket,
-            peer,
-            listener,
-            None,
-            Some(Box::new([input, unsent, session])),
-        );
+        let resumed = Box::new([input, unsent, session]);
+        self.assign_to_worker(socket, peer, listener, None, Some(resumed));
     }
 
     /// Hands a connection to the next worker, or refuses it above the limit.

@@ -63,11 +63,9 @@ impl ServerHandle {
     /// Creates the shared state for this configuration.
     #[must_use]
     pub fn new(config: &ClientsConfig) -> Self {
+        let permits = Permits::new(config.connections_max, config.proxy_connections_max);
         Self {
-            registry: ConnectionRegistry::new(
-                config.workers,
-                Permits::new(config.connections_max, config.proxy_connections_max),
-            ),
+            registry: ConnectionRegistry::new(config.workers, permits),
             stopper: Stopper::default(),
             budget: Budget::new(config.buffers_bytes),
         }
@@ -134,16 +132,9 @@ impl Clients {
             let _guard = StopOnExit(stopper);
             work()
         };
-        match thread::Builder::new().name(name).spawn(guarded) {
-            Ok(thread) => {
-                self.threads.push(thread);
-                Ok(())
-            }
-            Err(error) => {
-                self.stopper.stop(Stop::Now);
-                Err(error)
-            }
-        }
+        let spawned = thread::Builder::new().name(name).spawn(guarded);
+        self.threads.push(spawned.inspect_err(|_| self.stopper.stop(Stop::Now))?);
+        Ok(())
     }
 
     /// Waits until all client connections have ended. Other tasks of the workers may still run.

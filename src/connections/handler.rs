@@ -12,30 +12,20 @@ use std::time::{Duration, Instant};
 pub trait ConnectionHandler {
     /// Tells the names in the client's certificate, before the first request. A certificate
     /// authority that the node trusts has signed them.
-    fn identify(&mut self, names: Vec<String>) {
-        let _ = names;
-    }
+    fn identify(&mut self, _names: Vec<String>) {}
 
     /// Tells when the next input was found ready, before it is handled. None if it has not waited
     /// since.
-    fn input_ready_since(&mut self, since: Option<Instant>) {
-        let _ = since;
-    }
+    fn input_ready_since(&mut self, _since: Option<Instant>) {}
 
     /// Tells what memory is short, before the next input is handled.
-    fn set_pressure(&mut self, pressure: Pressure) {
-        let _ = pressure;
-    }
+    fn set_pressure(&mut self, _pressure: Pressure) {}
 
     /// Tells that the next input has waited for memory, before it is handled.
-    fn input_was_paused(&mut self, pause: Pause) {
-        let _ = pause;
-    }
+    fn input_was_paused(&mut self, _pause: Pause) {}
 
     /// Offers a look at the socket, before the next input or reply is handled. It costs a system call.
-    fn inspect_socket(&mut self, look: impl FnOnce() -> SocketState) {
-        let _ = look;
-    }
+    fn inspect_socket(&mut self, _look: impl FnOnce() -> SocketState) {}
 
     /// Whether the handler waits for replies, and has to hear if the client closes its side meanwhile.
     fn watches_for_hang_up(&self) -> bool {
@@ -48,15 +38,13 @@ pub trait ConnectionHandler {
 
     /// The size of the incomplete request in `input`, if its start tells that. The connection only
     /// asks when memory is short.
-    fn request_bytes(&self, input: &[u8]) -> Option<usize> {
-        let _ = input;
+    fn request_bytes(&self, _input: &[u8]) -> Option<usize> {
         None
     }
 
     /// Whether a proxy could have sent this before it is [recognised](ConnectionRecord::count_as_proxy). A
     /// connection above the limit is refused as soon as that is not so.
-    fn may_be_proxy(&self, input: &[u8]) -> bool {
-        let _ = input;
+    fn may_be_proxy(&self, _input: &[u8]) -> bool {
         false
     }
 
@@ -72,9 +60,7 @@ pub trait ConnectionHandler {
     }
 
     /// Takes back a buffer of [`ConnectionHandler::body_buffer`] that has become too small.
-    fn recycle_buffer(&mut self, buffer: Vec<u8>) {
-        drop(buffer);
-    }
+    fn recycle_buffer(&mut self, _buffer: Vec<u8>) {}
 
     /// Handles the complete body that [`Next::Body`] asked for.
     fn body(&mut self, body: Vec<u8>, out: &mut Output) -> Progress;
@@ -97,9 +83,7 @@ pub trait ConnectionHandler {
     }
 
     /// Tells of input that is never going to be answered, because the connection has ended.
-    fn drop_input(&mut self, input: &[u8]) {
-        let _ = input;
-    }
+    fn drop_input(&mut self, _input: &[u8]) {}
 
     /// Drops all pending replies and frees their memory, because the connection ends.
     fn abandon(&mut self) {}
@@ -108,23 +92,19 @@ pub trait ConnectionHandler {
     /// complete. If so, [`ConnectionHandler::answer`] is called to write it. The connection asks
     /// before it waits. A handler that may have output later has to keep the waker and wake it
     /// then.
-    fn has_pending_output(&mut self, waker: &Waker) -> bool {
-        let _ = waker;
+    fn has_pending_output(&mut self, _waker: &Waker) -> bool {
         false
     }
 
     /// Saves what another process needs to [resume](Self::resume) the connection, and adds the head of a
     /// request whose body is being read to `input`. Returns none while it cannot, as when it waits for
     /// replies. The connection then asks again after each batch.
-    fn suspend(&mut self, input: &mut Vec<u8>) -> Option<Vec<u8>> {
-        let _ = input;
+    fn suspend(&mut self, _input: &mut Vec<u8>) -> Option<Vec<u8>> {
         None
     }
 
     /// Goes on where another handler was suspended, before the first request.
-    fn resume(&mut self, saved: &[u8]) {
-        let _ = saved;
-    }
+    fn resume(&mut self, _saved: &[u8]) {}
 
     /// Gives up the handler's state, because the connection moves to another worker. It is only asked after
     /// [`Next::Read`] or [`Next::Body`], and while it owes no replies. If it returns none, the connection stays.
@@ -133,9 +113,7 @@ pub trait ConnectionHandler {
     }
 
     /// Takes over what a handler on another worker has given up, before the first request.
-    fn attach(&mut self, state: DetachedHandler) {
-        drop(state);
-    }
+    fn attach(&mut self, _state: DetachedHandler) {}
 }
 
 /// The state of a handler on its way to another worker.
@@ -154,18 +132,6 @@ pub trait HandlerFactory: 'static {
     /// The worker ends only after this task has ended.
     fn background_task(&mut self) -> Pin<Box<dyn Future<Output = ()>>> {
         Box::pin(std::future::ready(()))
-    }
-}
-
-impl<A, F> HandlerFactory for F
-where
-    A: ConnectionHandler + 'static,
-    F: FnMut(&Arc<ConnectionRecord>) -> A + 'static,
-{
-    type Handler = A;
-
-    fn create(&mut self, record: &Arc<ConnectionRecord>) -> A {
-        self(record)
     }
 }
 

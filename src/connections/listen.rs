@@ -59,18 +59,8 @@ impl Listener {
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&SockAddr::from(address))?;
-        let listener = net::TcpListener::from(socket);
-        let address = listener.local_addr()?;
-        let name = ClientAddress::from(address).to_string().into();
         let backlog = i32::try_from(backlog).unwrap_or(i32::MAX);
-        Ok(Self {
-            sockets: Sockets::Tcp(listener),
-            name,
-            tls,
-            address: Some(address),
-            backlog,
-            suspended: Vec::new(),
-        })
+        Ok(Self { tls, backlog, ..Self::from_descriptor(socket.into())? })
     }
 
     /// Starts to accept connections. Calling it again has no effect.
@@ -136,14 +126,8 @@ impl Listener {
                 (format!("unix:{}", path.display()), Sockets::Unix(socket.into(), SocketFile(None)))
             }
         };
-        Ok(Self {
-            sockets,
-            name: name.into(),
-            tls: None,
-            address,
-            backlog: i32::MAX,
-            suspended: Vec::new(),
-        })
+        let name = name.into();
+        Ok(Self { sockets, name, tls: None, address, backlog: i32::MAX, suspended: Vec::new() })
     }
 
     /// Has these connections served too, as if they had just been accepted.

@@ -113,7 +113,8 @@ impl LoadWatch {
             BalancerAdvice::Vacate { to } => (to, 100),
         };
         let list = connections.list();
-        let open = costs.into_iter().filter_map(|(slot, cost)| Some((list.get(slot)?, cost)));
+        let open =
+            costs.into_iter().filter_map(|(slot, cost)| Some((list.get(slot as usize)?, cost)));
         self.destination.set(to);
         // Those that queue for memory have taken no time.
         let paused = memory.last_in_queue(percent);

@@ -76,7 +76,7 @@ impl Permits {
         self.taken[pool as usize].try_update(Relaxed, Relaxed, more).is_ok()
     }
 
-    fn count_refusal(&self) {
+    pub(super) fn count_refusal(&self) {
         self.refused.fetch_add(1, Relaxed);
     }
 
@@ -120,11 +120,6 @@ impl ConnectionPermit {
             self.release();
             self.pool.store(PermitPool::Proxies as u8, Relaxed);
         }
-    }
-
-    /// Counts the connection as refused, at the end of its trial.
-    pub(super) fn count_refusal(&self) {
-        self.permits.count_refusal();
     }
 
     /// Moves the permit to a new value. This one no longer counts.

@@ -6,11 +6,13 @@
 //! by each worker that has requests.
 
 use super::balancer::Balancer;
-use super::events::{ConnectionEvent, EventListener};
+use super::events::ConnectionEvent;
 use super::permits::Permits;
 use super::record::ConnectionRecord;
 use super::suspended::SuspendedConnection;
 use ringcached_sync::Locked;
+use slab::Slab;
+use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,7 +20,6 @@ use std::time::{Duration, Instant};
 use Ordering::Relaxed;
 
 /// All client connections of a node, with their counters.
-#[derive(Debug)]
 pub struct ConnectionRegistry {
     started: Instant,
     next_id: AtomicU64,
@@ -27,12 +28,14 @@ pub struct ConnectionRegistry {
     /// The listening sockets, each with its number and its name in memcached's format.
     listeners: OnceLock<Vec<(u64, Arc<String>)>>,
     counts: ConnectionCounts,
-    listener: EventListener,
+    on_event: OnceLock<EventCallback>,
     /// None unless a stop is to suspend the connections.
     suspended: Mutex<Option<Vec<SuspendedConnection>>>,
     workers: Box<[WorkerConnections]>,
     balancer: Mutex<Balancer>,
 }
+
+type EventCallback = Box<dyn Fn(&ConnectionEvent<'_>) + Send + Sync>;
 
 /// The connections and counters of one worker, on cache lines that no other worker writes.
 #[derive(Debug, Default)]
@@ -45,48 +48,7 @@ pub(super) struct WorkerConnections {
 }
 
 /// The connections of one worker, by slot number.
-#[derive(Debug, Default)]
-pub(super) struct ConnectionList {
-    slots: Vec<Option<Arc<ConnectionRecord>>>,
-    free: Vec<u32>,
-}
-
-impl ConnectionList {
-    /// Adds the record that `create` returns for a free slot number.
-    pub(super) fn add(
-        &mut self,
-        create: impl FnOnce(u32) -> ConnectionRecord,
-    ) -> Arc<ConnectionRecord> {
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            (self.slots.len() - 1) as u32
-        });
-        let record = Arc::new(create(slot));
-        self.slots[slot as usize] = Some(Arc::clone(&record));
-        record
-    }
-
-    /// Returns false if the record has been removed before.
-    pub(super) fn remove(&mut self, record: &ConnectionRecord) -> bool {
-        let was_listed = self.slots[record.slot as usize].take().is_some();
-        if was_listed {
-            self.free.push(record.slot);
-        }
-        was_listed
-    }
-
-    pub(super) fn get(&self, slot: u32) -> Option<&Arc<ConnectionRecord>> {
-        self.slots[slot as usize].as_ref()
-    }
-
-    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<ConnectionRecord>> {
-        self.slots.iter().flatten()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.free.len() == self.slots.len()
-    }
-}
+type ConnectionList = Slab<Arc<ConnectionRecord>>;
 
 /// Counters of rare events, shared by all workers.
 #[derive(Debug, Default)]
@@ -170,7 +132,7 @@ impl ConnectionRegistry {
             pauses: Mutex::default(),
             listeners: OnceLock::new(),
             counts: ConnectionCounts::default(),
-            listener: EventListener::default(),
+            on_event: OnceLock::new(),
             suspended: Mutex::default(),
             workers: (0..workers).map(|_| WorkerConnections::default()).collect(),
             balancer: Mutex::new(Balancer::new(workers)),
@@ -211,11 +173,13 @@ impl ConnectionRegistry {
     /// Sets the callback for connection events. It runs on the thread of the event and must return
     /// quickly. Only the first call has an effect.
     pub fn on_event(&self, callback: impl Fn(&ConnectionEvent<'_>) + Send + Sync + 'static) {
-        self.listener.set(callback);
+        let _ = self.on_event.set(Box::new(callback));
     }
 
     pub(super) fn notify(&self, event: &ConnectionEvent<'_>) {
-        self.listener.notify(event);
+        if let Some(callback) = self.on_event.get() {
+            callback(event);
+        }
     }
 
     /// A number for a socket, which is never used again on this node.
@@ -238,14 +202,14 @@ impl ConnectionRegistry {
     /// Calls `visit` with every open connection.
     pub fn each(&self, mut visit: impl FnMut(&ConnectionRecord)) {
         for worker in &self.workers {
-            worker.list().all().for_each(|record| visit(record));
+            worker.list().iter().for_each(|(_, record)| visit(record));
         }
     }
 
     /// The number of connections of each worker.
     #[must_use]
     pub fn connections_per_worker(&self) -> Vec<usize> {
-        self.workers.iter().map(|worker| worker.list().all().count()).collect()
+        self.workers.iter().map(|worker| worker.list().len()).collect()
     }
 
     /// Has the next graceful stop suspend the connections instead of closing them, if their handlers can.
@@ -310,14 +274,31 @@ impl ConnectionRegistry {
 
     /// Counts and reports a connection whose trial has failed.
     pub(super) fn record_refusal(&self, record: &ConnectionRecord) {
-        record.permit.count_refusal();
+        self.permits.count_refusal();
         self.notify(&ConnectionEvent::OverLimit(&record.peer));
+    }
+}
+
+impl fmt::Debug for ConnectionRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionRegistry").finish_non_exhaustive()
     }
 }
 
 impl WorkerConnections {
     pub(super) fn list(&self) -> MutexGuard<'_, ConnectionList> {
         self.list.locked()
+    }
+
+    /// Adds the record that `create` returns for a free slot number.
+    pub(super) fn add(
+        &self,
+        create: impl FnOnce(u32) -> ConnectionRecord,
+    ) -> Arc<ConnectionRecord> {
+        let mut list = self.list();
+        let record = Arc::new(create(list.vacant_key() as u32));
+        list.insert(Arc::clone(&record));
+        record
     }
 
     pub(super) fn bytes_transferred(&self) -> u64 {

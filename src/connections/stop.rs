@@ -14,14 +14,8 @@ pub enum Stop {
 
 /// A handle that stops the node. Further calls have no effect, except that [`Stop::Now`] shortens a
 /// graceful stop.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Stopper(watch::Sender<Option<Stop>>);
-
-impl Default for Stopper {
-    fn default() -> Self {
-        Self(watch::Sender::new(None))
-    }
-}
 
 impl Stopper {
     /// Stops the node. Returns at once.

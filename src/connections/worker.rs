@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_rustls::TlsAcceptor;
 
 /// Maximum seconds of a TLS handshake: a few round trips on the worst link.
@@ -90,17 +90,19 @@ async fn serve(mut config: WorkerConfig, mut factory: impl HandlerFactory) {
                 admit(&worker, arriving, &mut factory);
             }
             let is_suspending = worker.registry().is_suspending();
-            worker
-                .close_all(if is_suspending {
-                    ConnectionSignal::Suspend
-                } else {
-                    ConnectionSignal::Finish
-                })
-                .await;
+            let signal =
+                if is_suspending { ConnectionSignal::Suspend } else { ConnectionSignal::Finish };
+            worker.close_all(signal).await;
+        };
+        let check_timeouts = async {
+            loop {
+                tick.tick().await;
+                worker.close_overdue(&config.timeouts);
+            }
         };
         tokio::select! {
             () = finish => {}
-            () = keep_checking_timeouts(&worker, &config.timeouts, tick) => {}
+            () = check_timeouts => {}
             () = config.stop.grace_period_over(config.grace) => {}
         }
     }
@@ -108,18 +110,6 @@ async fn serve(mut config: WorkerConfig, mut factory: impl HandlerFactory) {
     drop(config.connections_guard);
     // A panic in that task was logged already and has ended the task.
     let _ = side_task.await;
-}
-
-/// Checks timeouts during a shutdown as well.
-async fn keep_checking_timeouts(
-    worker: &WorkerState,
-    timeouts: &ClientTimeouts,
-    mut tick: Interval,
-) {
-    loop {
-        tick.tick().await;
-        worker.close_overdue(timeouts);
-    }
 }
 
 /// Serves a connection in a task of its own.
@@ -162,14 +152,12 @@ fn open(worker: &Rc<WorkerState>, accepted: Accepted, factory: &mut impl Handler
 }
 
 /// Completes the TLS handshake, then serves the connection.
-async fn serve_tls<A>(
+async fn serve_tls(
     socket: TcpStream,
     acceptor: TlsAcceptor,
-    mut handler: A,
+    mut handler: impl ConnectionHandler + 'static,
     slot: ConnectionSlot,
-) where
-    A: ConnectionHandler + 'static,
-{
+) {
     // Boxed, so that the connection's future does not reserve space for it permanently.
     let handshake = Box::pin(timeout(Duration::from_secs(HANDSHAKE_S), acceptor.accept(socket)));
     match run_until_closed(&slot, handshake).await {
@@ -194,14 +182,10 @@ async fn run_until_closed<F: Future + Unpin>(
 ) -> Option<F::Output> {
     poll_fn(|cx| {
         slot.record.set_task(cx.waker());
-        match slot.record.signal() {
-            ConnectionSignal::Finish | ConnectionSignal::Suspend | ConnectionSignal::Abort => {
-                Poll::Ready(None)
-            }
-            ConnectionSignal::None | ConnectionSignal::Move => {
-                Pin::new(&mut work).poll(cx).map(Some)
-            }
+        if slot.record.signal() >= ConnectionSignal::Finish {
+            return Poll::Ready(None);
         }
+        Pin::new(&mut work).poll(cx).map(Some)
     })
     .await
 }

@@ -184,7 +184,7 @@ impl WorkerState {
             self.credit.budget().is_awaited() && record.reserved() > 0
                 || self.request_memory.has_queue() && record.request_bytes() > 0
         };
-        for record in self.connections().list().all() {
+        for (_, record) in &*self.connections().list() {
             if elapsed_s > TICKS_APART_S {
                 record.exclude_stall(elapsed_s, self.now_s());
             }
@@ -212,7 +212,7 @@ impl WorkerState {
 
     /// Tells all connections to close, and waits until they have.
     pub(super) async fn close_all(&self, signal: ConnectionSignal) {
-        for record in self.connections().list().all() {
+        for (_, record) in &*self.connections().list() {
             record.set_close_reason(CloseReason::Shutdown);
             record.send_signal(signal);
         }
@@ -242,21 +242,21 @@ impl ConnectionSlot {
         let registry = &worker.registry;
         let now_s = registry.clock_s();
         let create = |slot| ConnectionRecord::new(connection, slot, now_s);
-        let record = worker.connections().list().add(create);
+        let record = worker.connections().add(create);
         registry.notify(&ConnectionEvent::Opened(&record));
         Self { worker: Rc::clone(worker), record }
     }
 
     /// Gives a slot to a connection that had this record on another worker.
     pub(super) fn after_move(worker: &Rc<WorkerState>, record: &ConnectionRecord) -> Self {
-        let record = worker.connections().list().add(|slot| record.moved_to(slot));
+        let record = worker.connections().add(|slot| record.moved_to(slot));
         worker.counts().moves.fetch_add(1, Ordering::Relaxed);
         Self { worker: Rc::clone(worker), record }
     }
 
     /// Gives up the slot of a connection that stays open.
     pub(super) fn leave(self) -> Arc<ConnectionRecord> {
-        self.worker.connections().list().remove(&self.record);
+        self.worker.connections().list().remove(self.record.slot as usize);
         Arc::clone(&self.record)
     }
 
@@ -286,7 +286,8 @@ impl Drop for ConnectionSlot {
         self.worker.request_memory.remove(&self.record);
         self.worker.load.forget(&self.record);
         let mut list = self.worker.connections().list();
-        let has_closed = list.remove(&self.record);
+        // A connection that has left is no longer listed.
+        let has_closed = list.try_remove(self.record.slot as usize).is_some();
         if list.is_empty() {
             self.worker.empty.notify_one();
         }

@@ -3,8 +3,8 @@
 use crate::TIMEOUT;
 use crate::echo::{Echo, Gate, Value};
 use ringcached_connections::{
-    ClientTimeouts, Clients, ClientsConfig, ConnectionRecord, ConnectionStats, Listener, OverLimit,
-    ServerHandle, Stop,
+    ClientTimeouts, Clients, ClientsConfig, ConnectionRecord, ConnectionStats, HandlerFactory,
+    Listener, OverLimit, ServerHandle, Stop,
 };
 use ringcached_credentials::Tls;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,6 +18,19 @@ pub(crate) struct TestServer {
     pub(crate) handle: ServerHandle,
     gate: Arc<Gate>,
     clients: Option<Clients>,
+}
+
+struct EchoFactory {
+    value: Arc<Value>,
+    gate: Arc<Gate>,
+}
+
+impl HandlerFactory for EchoFactory {
+    type Handler = Echo;
+
+    fn create(&mut self, _: &Arc<ConnectionRecord>) -> Echo {
+        Echo::new(&self.value, &self.gate)
+    }
 }
 
 pub(crate) fn config() -> ClientsConfig {
@@ -55,11 +68,8 @@ impl TestServer {
         let value = Value::new();
         let gate = Arc::<Gate>::default();
         let shared_gate = Arc::clone(&gate);
-        let handlers = move |_| {
-            let value = Arc::clone(&value);
-            let gate = Arc::clone(&shared_gate);
-            move |_: &Arc<ConnectionRecord>| Echo::new(&value, &gate)
-        };
+        let handlers =
+            move |_| EchoFactory { value: Arc::clone(&value), gate: Arc::clone(&shared_gate) };
         let clients = Clients::start(config, &handle, listeners, handlers).unwrap();
         Self { address, handle, gate, clients: Some(clients) }
     }
