@@ -14,7 +14,6 @@ mod link_traffic;
 mod overview;
 mod peer;
 mod peers;
-mod reach;
 mod replies;
 mod reply_memory;
 mod rpc;

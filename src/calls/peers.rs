@@ -4,7 +4,6 @@ use crate::completion::{CallOutcome, Completion};
 use crate::link_traffic::{LinkTraffic, SentBytes};
 use crate::overview::OverviewCell;
 use crate::peer::Peer;
-use crate::reach::UnreachableNodes;
 use crate::table::Call;
 use crate::wall_clocks::WallClocks;
 use ringcached_links::Link;
@@ -15,6 +14,7 @@ use ringcached_wire::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Peers by their IDs.
 pub(crate) type PeerMap = BTreeMap<NodeId, Arc<Peer>>;
@@ -25,7 +25,10 @@ pub struct Peers {
     /// The number of this node's lanes, without the one for slot transfers.
     lanes: usize,
     by_id: Published<PeerMap>,
-    unreachable: UnreachableNodes,
+    /// Nodes that gossip reaches but calls do not. All workers read this set.
+    unreachable: Published<BTreeSet<NodeId>>,
+    /// Usually false, which saves a look at that set.
+    is_any_unreachable: AtomicBool,
     wall_clocks: WallClocks,
     traffic: LinkTraffic,
     /// The threads that may have taken a failed call off its link, and not yet told its handler.
@@ -40,7 +43,8 @@ impl Peers {
         Self {
             lanes,
             by_id: Published::default(),
-            unreachable: UnreachableNodes::default(),
+            unreachable: Published::default(),
+            is_any_unreachable: AtomicBool::new(false),
             wall_clocks: WallClocks::default(),
             traffic: LinkTraffic::default(),
             settling: ActiveJobs::default(),
@@ -92,12 +96,16 @@ impl Peers {
     /// Whether a node has lacked a link for so long that requests should not wait for one.
     #[inline]
     pub fn is_unreachable(&self, node: NodeId) -> bool {
-        self.unreachable.has(node)
+        self.is_any_unreachable.load(Ordering::Acquire) && self.unreachable.load().contains(&node)
     }
 
     /// Replaces the nodes that are [unreachable](Self::is_unreachable).
     pub fn set_unreachable(&self, nodes: BTreeSet<NodeId>) {
-        self.unreachable.set(nodes);
+        if **self.unreachable.load() != nodes {
+            let is_any = !nodes.is_empty();
+            self.unreachable.publish(nodes);
+            self.is_any_unreachable.store(is_any, Ordering::Release);
+        }
     }
 
     /// What the peers have said of their wall clocks.

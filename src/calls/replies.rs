@@ -2,29 +2,22 @@
 
 use crate::send::send_message;
 use bytes::Bytes;
-use ringcached_delivery::Value;
+use ringcached_delivery::{BatchValue, Value};
 use ringcached_links::Link;
 use ringcached_ring::NodeId;
 use ringcached_store::{INLINE_VALUE_BYTES_MAX, StoredItem};
 use ringcached_wire::{Executed, Message, Reply};
 use smallvec::SmallVec;
-use std::ops::Range;
 
 /// The replies to the requests of one call, in order. Small values are copied into one buffer, and
 /// large ones are shared with the store or with the frame that they arrived in.
 #[derive(Clone, Debug, Default)]
 pub struct Replies {
-    list: SmallVec<Reply<KeptValue>, 1>,
+    list: SmallVec<Reply<BatchValue>, 1>,
     small_values: Vec<u8>,
     value_bytes: usize,
     /// The owners that lack the writes, because the node that executed them considers them down.
     left_out: Vec<NodeId>,
-}
-
-#[derive(Clone, Debug)]
-enum KeptValue {
-    Small(Range<usize>),
-    Large(Bytes),
 }
 
 impl Replies {
@@ -40,10 +33,10 @@ impl Replies {
             if let Some(frame) = frame
                 && value.len() > INLINE_VALUE_BYTES_MAX
             {
-                return KeptValue::Large(frame.slice_ref(value));
+                return BatchValue::Large(frame.slice_ref(value));
             }
             small_values.extend_from_slice(value);
-            KeptValue::Small(small_values.len() - value.len()..small_values.len())
+            BatchValue::Small(small_values.len() - value.len()..small_values.len())
         };
         let list = executed.replies.iter().map(|reply| reply.map_value(&mut keep)).collect();
         let left_out = executed.left_out.iter().copied().map(NodeId).collect();
@@ -61,17 +54,17 @@ impl Replies {
 
     /// Adds a reply without a value.
     pub fn push(&mut self, reply: Reply<()>) {
-        self.list.push(reply.map_value(|()| KeptValue::Small(0..0)));
+        self.list.push(reply.map_value(|()| BatchValue::Small(0..0)));
     }
 
     /// Adds a reply with the value of this item.
     pub fn push_with_value(&mut self, reply: Reply<()>, item: &StoredItem<'_>) {
         let from = self.small_values.len();
         let value = if let Some(large) = item.large_value() {
-            KeptValue::Large(Bytes::from_owner(large))
+            BatchValue::Large(Bytes::from_owner(large))
         } else {
             item.append_value(&mut self.small_values);
-            KeptValue::Small(from..self.small_values.len())
+            BatchValue::Small(from..self.small_values.len())
         };
         self.value_bytes += item.value_len();
         self.list.push(reply.map_value(|()| value));
@@ -79,7 +72,7 @@ impl Replies {
 
     /// Replaces a reply by one without a value.
     pub fn replace(&mut self, position: usize, reply: Reply<()>) {
-        self.list[position] = reply.map_value(|()| KeptValue::Small(0..0));
+        self.list[position] = reply.map_value(|()| BatchValue::Small(0..0));
     }
 
     /// Names the owners that were [left out](Self::left_out).
@@ -110,10 +103,7 @@ impl Replies {
 
     /// The reply to the request at this position of the call. A faulty node may have sent too few.
     pub fn get(&self, position: usize) -> Option<Reply<Value<'_>>> {
-        Some(self.list.get(position)?.map_value(|value| match value {
-            KeptValue::Small(range) => Value::Small(&self.small_values[range.clone()]),
-            KeptValue::Large(bytes) => Value::Large(bytes),
-        }))
+        Some(self.list.get(position)?.map_value(|value| value.within(&self.small_values)))
     }
 
     /// Answers a call. If there is no room for that, its deadline ends it.
@@ -127,8 +117,8 @@ impl Replies {
         let mut large_values = Vec::new();
         let replies = self.list.iter().map(|reply| {
             reply.map_value(|value| match value {
-                KeptValue::Small(range) => &self.small_values[range.clone()],
-                KeptValue::Large(bytes) => {
+                BatchValue::Small(range) => &self.small_values[range.clone()],
+                BatchValue::Large(bytes) => {
                     large_values.push(bytes.clone());
                     &bytes[..]
                 }

@@ -27,5 +27,7 @@ pub use deadline::{Deadline, DeadlineCheck};
 pub use delivery::{Attempt, AttemptOutcome, BatchPace, BatchPurpose, Delivery};
 pub use orphans::Orphans;
 pub use pending::{CleanupKind, KeyCleanup, PendingFlush, PendingList};
-pub use requests::{COPIED_VALUE_BYTES_MAX, ReplyRoom, RequestAnswer, RequestSet, Value};
+pub use requests::{
+    BatchValue, COPIED_VALUE_BYTES_MAX, ReplyRoom, RequestAnswer, RequestSet, Value,
+};
 pub use router::{NextAttempt, PeerId, RequestRouter, Route};

@@ -94,15 +94,20 @@ impl<'a> Value<'a> {
     }
 }
 
-#[derive(Debug)]
-enum BatchValue {
+/// A [`Value`] that borrows nothing.
+#[derive(Clone, Debug)]
+pub enum BatchValue {
+    /// A part of the buffer that holds all small values of a batch.
     Small(Range<usize>),
+    /// A value whose memory is shared.
     Large(Bytes),
 }
 
 impl BatchValue {
+    /// The value, given the buffer of its batch.
     #[inline]
-    fn within<'a>(&'a self, bytes: &'a [u8]) -> Value<'a> {
+    #[must_use]
+    pub fn within<'a>(&'a self, bytes: &'a [u8]) -> Value<'a> {
         match self {
             Self::Small(range) => Value::Small(&bytes[range.clone()]),
             Self::Large(value) => Value::Large(value),
@@ -317,11 +322,8 @@ impl<S> RequestSet<S> {
         let OwnedRequest { key, hash, value, op, wanted, progress, state, .. } =
             &mut self.requests[number];
         let op = op.with_value(value.within(&self.bytes).bytes());
-        (
-            Request { key: key_of(&self.bytes[key.clone()], *hash), op, wanted: *wanted },
-            progress,
-            state,
-        )
+        let key = key_of(&self.bytes[key.clone()], *hash);
+        (Request { key, op, wanted: *wanted }, progress, state)
     }
 
     #[inline]
