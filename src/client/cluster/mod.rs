@@ -119,10 +119,6 @@ pub struct ClusterStatus {
     pub pending_removals: usize,
     /// The removals that it has had no room for.
     pub dropped_removals: u64,
-    /// Whether a read that gets no answer has to be an error.
-    pub is_strict: bool,
-    /// None until a node has answered.
-    pub limits: Option<NodeLimits>,
     /// What has happened to its requests.
     pub counts: DispatchCounts,
 }
@@ -290,8 +286,6 @@ impl ClusterClient {
             nodes_in_use,
             pending_removals: dispatch.pending().len(),
             dropped_removals: dispatch.pending().dropped(),
-            is_strict: dispatch.is_strict(),
-            limits: dispatch.limits(),
             counts: dispatch.counts(),
         }
     }
@@ -358,13 +352,6 @@ impl ClusterClient {
         let mut guard = self.dispatch();
         guard.set_journaling(journal.is_some());
         guard.state.journal = journal;
-    }
-
-    fn repair_journal(&self) {
-        let mut guard = self.dispatch();
-        if guard.state.journal.as_ref().is_some_and(|journal| !journal.is_complete()) {
-            guard.set_journaling(true);
-        }
     }
 
     fn ring(&self) -> Option<Ring> {

@@ -237,7 +237,7 @@ pub(super) enum NodeContact {
 }
 
 /// What a node has said on its main link.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OpenContact {
     node: NodeId,
     /// None until the first pong.
@@ -404,15 +404,7 @@ impl NodePeer {
 
 impl OpenContact {
     pub(super) fn new(node: NodeId, now: Timestamp) -> Self {
-        Self {
-            node,
-            clock: None,
-            round_trip_ms: 0,
-            quiet_since: now,
-            silence_ms: 0,
-            longest_pause: (0, now),
-            tolerated_ms: 0,
-        }
+        Self { node, quiet_since: now, longest_pause: (0, now), ..Self::default() }
     }
 
     pub(super) fn node(&self) -> NodeId {

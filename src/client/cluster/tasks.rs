@@ -67,7 +67,10 @@ impl ClusterClient {
     async fn keep_journal(&self) {
         loop {
             sleep(JOURNAL_REPAIR_PERIOD).await;
-            self.repair_journal();
+            let mut guard = self.dispatch();
+            if guard.state.journal.as_ref().is_some_and(|journal| !journal.is_complete()) {
+                guard.set_journaling(true);
+            }
         }
     }
 

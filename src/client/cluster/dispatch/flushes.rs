@@ -60,23 +60,11 @@ impl Dispatch {
     pub fn submit_flush(&mut self, prefix: &[u8], due: Timestamp, now: Timestamp) -> u64 {
         let flush =
             PendingFlush { write: self.next_write(), prefix: prefix.into(), due_ms: due.unix_ms() };
-        let deadline = Deadline::new(now, self.policy.deadline_ms);
         // A flush cannot wait for every orphan, but those may land after it unless it is due much later.
-        if due < deadline.at() {
+        if due < now.after_ms(self.policy.deadline_ms) {
             self.ledger.change_orphans(|orphans| orphans.overtake_all(prefix));
         }
-        let caller = FlushCaller::Waiting(KeptWaker::default());
-        let pending_at = Some(now + CLIENT_TIMEOUT_MIN);
-        let open = OpenFlush {
-            flush,
-            deadline,
-            asked: None,
-            retry_at: now,
-            is_repeated: false,
-            pending_at,
-            caller,
-        };
-        self.open_flush(open, now)
+        self.open_flush(flush, FlushCaller::Waiting(KeptWaker::default()), now)
     }
 
     /// Takes the outcome of a flush once there is one.
@@ -102,7 +90,15 @@ impl Dispatch {
         }
     }
 
-    fn open_flush(&mut self, open: OpenFlush, now: Timestamp) -> u64 {
+    /// A flush without a caller is a repetition of one on the pending list.
+    fn open_flush(&mut self, flush: PendingFlush, caller: FlushCaller, now: Timestamp) -> u64 {
+        let is_repeated = matches!(caller, FlushCaller::None);
+        let retry_at = if is_repeated { now.after_ms(REPEAT_PAUSE_MS) } else { now };
+        let extra_ms = if is_repeated { REPEAT_EXTRA_MS } else { 0 };
+        let deadline = Deadline::new(retry_at, self.policy.deadline_ms + extra_ms);
+        let pending_at = (!is_repeated).then(|| now + CLIENT_TIMEOUT_MIN);
+        let open =
+            OpenFlush { flush, deadline, asked: None, retry_at, is_repeated, pending_at, caller };
         self.serial += 1;
         self.flushes.insert(self.serial, open);
         self.advance_flush(self.serial, now);
@@ -134,19 +130,7 @@ impl Dispatch {
             !self.flushes.values().any(|open| open.is_open() && open.flush.write == flush.write)
         });
         for flush in pending {
-            let retry_at = now.after_ms(REPEAT_PAUSE_MS);
-            let deadline = Deadline::new(retry_at, self.policy.deadline_ms + REPEAT_EXTRA_MS);
-            let caller = FlushCaller::None;
-            let open = OpenFlush {
-                flush,
-                deadline,
-                asked: None,
-                retry_at,
-                is_repeated: true,
-                pending_at: None,
-                caller,
-            };
-            self.open_flush(open, now);
+            self.open_flush(flush, FlushCaller::None, now);
         }
     }
 

@@ -442,10 +442,8 @@ impl Dispatch {
         let mut lost = node.link(LinkKind::Bulk).take_all();
         if kind == LinkKind::Main {
             lost.extend(node.link(LinkKind::Main).take_all());
-            if !matches!(
-                std::mem::replace(&mut node.contact, NodeContact::Failed),
-                NodeContact::Failed
-            ) {
+            if !matches!(node.contact, NodeContact::Failed) {
+                node.contact = NodeContact::Failed;
                 self.choose_side(now);
             }
         }
@@ -550,12 +548,8 @@ impl Dispatch {
             self.cleaner.next_batch(pending, 0, now, |key| replaced.contains(key))
         {
             self.is_cleaning = true;
-            self.open(
-                requests,
-                (BatchPurpose::Cleanup, BatchPace::Usual),
-                BatchCaller::Cleaner,
-                now,
-            );
+            let terms = (BatchPurpose::Cleanup, BatchPace::Usual);
+            self.open(requests, terms, BatchCaller::Cleaner, now);
         }
     }
 
