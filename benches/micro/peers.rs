@@ -9,7 +9,6 @@ use ringcached_links::{LaneConfig, LaneLinks, Link, LinkRefusal, NodeCertificate
 use ringcached_ring::NodeId;
 use ringcached_wire::{Hello, Versions, append_frame};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
@@ -102,7 +101,7 @@ fn node(id: u64, segmentation_offload: bool) -> Node {
         let runtime = Builder::new_current_thread().enable_all().build_local(options).unwrap();
         runtime.block_on(async {
             let (peers, lane) = LaneLinks::bind(config).unwrap();
-            tokio::task::spawn_local(lane.run(Rc::new(handler)));
+            tokio::task::spawn_local(lane.run(handler as Arc<dyn PeerHandler>));
             let peers = Arc::new(peers);
             ready.send(Arc::clone(&peers)).unwrap();
             let _ = ended.await;

@@ -25,7 +25,7 @@ use tokio_rustls::rustls::client::danger::{
 };
 use tokio_rustls::rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use tokio_rustls::rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use tokio_rustls::rustls::pki_types::{
     CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime,
@@ -169,12 +169,10 @@ impl NodeCertificate {
     }
 
     fn build(roots: RootCertStore, own: &Presented, proof: Proof) -> Result<Self, rustls::Error> {
-        let provider = crypto_provider();
         let roots = Arc::new(roots);
-        let algorithms = provider.signature_verification_algorithms;
-        let verifier = Arc::new(AuthorityVerifier { roots: Arc::clone(&roots), algorithms });
-        let client = client(&provider, &verifier, own.chain.clone(), own.key.clone_key())?;
-        let server = server(&provider, &roots, own.chain.clone(), own.key.clone_key())?;
+        let verifier = Arc::new(AuthorityVerifier::new(&roots));
+        let client = client(&verifier, own)?;
+        let server = server(roots, own)?;
         let no_initial_suite =
             |_| rustls::Error::General("no cipher suite for the initial packets of QUIC".into());
         Ok(Self {
@@ -222,11 +220,9 @@ fn check_signature(
     chain: &[CertificateDer<'static>],
 ) -> Result<(), TlsError> {
     let wrong = |reason| TlsError::File { path: files.chain.clone(), reason };
-    let provider = crypto_provider();
     let roots = Arc::new(roots.clone());
-    let algorithms = provider.signature_verification_algorithms;
-    let as_server = AuthorityVerifier { roots: Arc::clone(&roots), algorithms };
-    let as_client = WebPkiClientVerifier::builder_with_provider(roots, provider).build();
+    let as_server = AuthorityVerifier::new(&roots);
+    let as_client = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider()).build();
     let as_client = as_client.map_err(refused)?;
     let Some((own, rest)) = chain.split_first() else { return Err(wrong("empty".to_owned())) };
     let name = ServerName::from(Ipv4Addr::LOCALHOST);
@@ -263,16 +259,14 @@ fn is_date_error(why: &CertificateError) -> bool {
 }
 
 fn client(
-    provider: &Arc<CryptoProvider>,
     verifier: &Arc<AuthorityVerifier>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
+    own: &Presented,
 ) -> Result<ClientConfig, rustls::Error> {
-    let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
+    let mut client = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::clone(verifier) as _)
-        .with_client_auth_cert(chain, key)?;
+        .with_client_auth_cert(own.chain.clone(), own.key.clone_key())?;
     client.alpn_protocols = vec![ALPN.to_vec()];
     // Resumed sessions would skip the certificate, which may have been replaced.
     client.resumption = Resumption::disabled();
@@ -280,20 +274,14 @@ fn client(
     Ok(client)
 }
 
-fn server(
-    provider: &Arc<CryptoProvider>,
-    roots: &Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ServerConfig, rustls::Error> {
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
+fn server(roots: Arc<RootCertStore>, own: &Presented) -> Result<ServerConfig, rustls::Error> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots, crypto_provider());
     let verifier = verifier.build().map_err(|why| rustls::Error::General(why.to_string()))?;
     let verifier = Arc::new(ClockSkewVerifier(verifier));
-    let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
+    let mut server = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)?;
+        .with_single_cert(own.chain.clone(), own.key.clone_key())?;
     server.alpn_protocols = vec![ALPN.to_vec()];
     server.send_tls13_tickets = 0;
     Ok(server)
@@ -345,14 +333,10 @@ fn with_clock_skew<T>(
 
 /// When a certificate that was refused for its dates is valid: the nearest such time.
 fn nearest_valid(why: &rustls::Error) -> Option<UnixTime> {
+    let rustls::Error::InvalidCertificate(why) = why else { return None };
     match why {
-        rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext {
-            not_before,
-            ..
-        }) => Some(*not_before),
-        rustls::Error::InvalidCertificate(CertificateError::ExpiredContext {
-            not_after, ..
-        }) => Some(*not_after),
+        CertificateError::NotValidYetContext { not_before, .. } => Some(*not_before),
+        CertificateError::ExpiredContext { not_after, .. } => Some(*not_after),
         _ => None,
     }
 }
@@ -403,6 +387,13 @@ impl ClientCertVerifier for ClockSkewVerifier {
 struct AuthorityVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl AuthorityVerifier {
+    fn new(roots: &Arc<RootCertStore>) -> Self {
+        let algorithms = crypto_provider().signature_verification_algorithms;
+        Self { roots: Arc::clone(roots), algorithms }
+    }
 }
 
 impl ServerCertVerifier for AuthorityVerifier {

@@ -51,13 +51,14 @@ use ringcached_ring::NodeId;
 use ringcached_wire::{BULK_LANE, FRAME_BYTES_MAX, Hello};
 use std::cell::RefCell;
 use std::future::poll_fn;
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::ops::Deref;
 use std::panic::resume_unwind;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::io;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinError, spawn_local};
 use tokio::time::timeout;
@@ -90,9 +91,7 @@ pub trait PeerHandler: 'static {
     }
 
     /// Data arrived that does not complete a frame.
-    fn partial_frame(&self, link: &Arc<Link>) {
-        let _ = link;
-    }
+    fn partial_frame(&self, _link: &Arc<Link>) {}
 
     /// A link has ended. [`Link::why_ended`] returns the reason.
     fn unlinked(&self, link: &Arc<Link>);
@@ -103,40 +102,6 @@ pub trait PeerHandler: 'static {
     /// This node cannot connect to another, or has lost the connection. Returns whether that is
     /// enough: if not, a repeated failure for the same reason is reported again.
     fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool;
-}
-
-impl<H: PeerHandler + ?Sized> PeerHandler for Arc<H> {
-    fn linked(&self, link: Arc<Link>) {
-        (**self).linked(link);
-    }
-
-    fn frame(&self, link: &Arc<Link>, frame: &[u8]) {
-        (**self).frame(link, frame);
-    }
-
-    fn large_buffer(&self, bytes: usize) -> Vec<u8> {
-        (**self).large_buffer(bytes)
-    }
-
-    fn large_frame(&self, link: &Arc<Link>, frame: Vec<u8>) {
-        (**self).large_frame(link, frame);
-    }
-
-    fn partial_frame(&self, link: &Arc<Link>) {
-        (**self).partial_frame(link);
-    }
-
-    fn unlinked(&self, link: &Arc<Link>) {
-        (**self).unlinked(link);
-    }
-
-    fn refused(&self, addr: SocketAddr, why: &LinkRefusal) {
-        (**self).refused(addr, why);
-    }
-
-    fn cannot_connect(&self, node: NodeId, addr: SocketAddr, why: &LinkRefusal) -> bool {
-        (**self).cannot_connect(node, addr, why)
-    }
 }
 
 /// The lane number of an incoming slot transfer: the receiving end of the sender's [`BULK_LANE`].
@@ -339,7 +304,7 @@ impl LaneLinks {
         if LinkPurpose::of(config.hello.lane) == LinkPurpose::First {
             config.addresses.forget(node);
         }
-        self.shared.registry.forget(node);
+        self.shared.registry.forget_from(node, 0);
     }
 
     /// Ends the link to one lane of a node and stops dialling that lane.
@@ -349,7 +314,7 @@ impl LaneLinks {
 
     /// Ends the links to all lanes of a node above this number, and stops dialling them.
     pub fn forget_above(&self, node: NodeId, lane: u16) {
-        self.shared.registry.forget_above(node, lane);
+        self.shared.registry.forget_from(node, lane.saturating_add(1));
     }
 
     /// Uses another certificate from now on. Existing links stay, unless their node has no
@@ -397,11 +362,14 @@ impl Lane {
     ///
     /// # Errors
     /// When the runtime does not accept the socket.
-    pub async fn run(self, handler: Rc<dyn PeerHandler>) -> io::Result<()> {
+    pub async fn run(
+        self,
+        handler: impl Deref<Target = dyn PeerHandler> + 'static,
+    ) -> io::Result<()> {
         let Self { shared, socket, mut dials } = self;
         let mut is_closing = shared.is_closing.subscribe();
         let endpoint = RefCell::new(Endpoint::new(&shared, socket)?);
-        let running = Rc::new(RunningLane { shared, endpoint, handler });
+        let running = Rc::new(RunningLane { shared, endpoint, handler: Box::new(handler) });
         // It has a task of its own, so that a packet polls nothing else.
         let mut driver = spawn_local(Rc::clone(&running).drive());
         loop {
@@ -425,12 +393,14 @@ impl Lane {
 struct RunningLane {
     shared: Arc<LaneShared>,
     endpoint: RefCell<Endpoint>,
-    handler: Rc<dyn PeerHandler>,
+    /// An `Arc` if other threads share it, and otherwise an `Rc`.
+    handler: Box<dyn Deref<Target = dyn PeerHandler>>,
 }
 
 impl RunningLane {
     async fn drive(self: Rc<Self>) {
         let accept = |accepted| drop(spawn_local(run::accept(Rc::clone(&self), accepted)));
-        poll_fn(|context| self.endpoint.borrow_mut().poll(context, &*self.handler, accept)).await;
+        let handler = &**self.handler;
+        poll_fn(|context| self.endpoint.borrow_mut().poll(context, handler, accept)).await;
     }
 }

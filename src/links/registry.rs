@@ -150,16 +150,6 @@ impl PeerRegistry {
         }
     }
 
-    /// Ends all links to a node and stops dialling it.
-    pub(crate) fn forget(&self, node: NodeId) {
-        self.forget_from(node, 0);
-    }
-
-    /// Ends the links to all lanes of a node above this number, and stops dialling them.
-    pub(crate) fn forget_above(&self, node: NodeId, lane: u16) {
-        self.forget_from(node, lane.saturating_add(1));
-    }
-
     /// Ends the link to one lane of a node and stops dialling that lane.
     pub(crate) fn disconnect_lane(&self, node: NodeId, lane: u16) {
         let lane = self.0.locked().by_lane.remove(&(node, lane));
@@ -168,14 +158,11 @@ impl PeerRegistry {
         }
     }
 
-    fn forget_from(&self, node: NodeId, lane: u16) {
-        let mut nodes = self.0.locked();
-        let lanes = nodes.by_lane.range((node, lane)..=(node, u16::MAX));
-        let lanes: Vec<_> = lanes.map(|(&lane, _)| lane).collect();
-        let lanes: Vec<PeerLane> =
-            lanes.iter().filter_map(|lane| nodes.by_lane.remove(lane)).collect();
-        drop(nodes);
-        for lane in lanes {
+    /// Ends the links to all lanes of a node from this number on, and stops dialling them.
+    pub(crate) fn forget_from(&self, node: NodeId, lane: u16) {
+        let range = (node, lane)..=(node, u16::MAX);
+        let lanes: Vec<_> = self.0.locked().by_lane.extract_if(range, |_, _| true).collect();
+        for (_, lane) in lanes {
             lane.close("the node is no longer a member");
         }
     }

@@ -36,7 +36,7 @@ const LARGE_BYTES_MIN: usize = 512;
 const RELAYS_PER_ROUND: usize = 2;
 
 /// The paths from one lane to those of the other nodes, and its work as a relay for them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Detours {
     book: AddressBook,
     /// Answers have to repeat it, so that a stranger cannot forge one.
@@ -87,15 +87,7 @@ pub(crate) fn is_wrapped(datagram: &[u8]) -> bool {
 impl Detours {
     /// `token` has to be random.
     pub(crate) fn new(book: AddressBook, token: u64) -> Self {
-        Self {
-            book,
-            token,
-            routes: BTreeMap::new(),
-            halves: BTreeMap::new(),
-            last_packet: 0,
-            outgoing: Vec::new(),
-            unwrapped: VecDeque::new(),
-        }
+        Self { book, token, ..Self::default() }
     }
 
     /// Records that QUIC sends these packets. Returns true if they have been wrapped, and are among the

@@ -7,7 +7,6 @@ use ringcached_links::{
 use ringcached_ring::{Layout, NodeId};
 use ringcached_wire::{Hello, Versions, append_frame, layout_fingerprint};
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -185,7 +184,7 @@ impl NodeSpec {
             let runtime = Builder::new_current_thread().enable_all().build_local(options).unwrap();
             runtime.block_on(async {
                 let (peers, lane) = bind_retrying(&config);
-                tokio::task::spawn_local(lane.run(Rc::new(handler)));
+                tokio::task::spawn_local(lane.run(handler as Arc<dyn PeerHandler>));
                 let peers = Arc::new(peers);
                 ready.send(Arc::clone(&peers)).unwrap();
                 if ended.await == Ok(End::Stop) {

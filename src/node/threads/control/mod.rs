@@ -26,7 +26,9 @@ use ringcached_control::{
 use ringcached_credentials::Secret;
 use ringcached_frontend::ShutdownMode;
 use ringcached_gossip::{ClusterTime, Gossip, GossipReport, GossipStart, Seal, SeedsFound};
-use ringcached_links::{Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, ProcessWatch};
+use ringcached_links::{
+    Lane, LaneLinks, Link, PEER_CLOSE_MS, PeerCertificates, PeerHandler, ProcessWatch,
+};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::ClusterClock;
 use ringcached_ring::{Node, Ring};
@@ -39,7 +41,6 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::panic::resume_unwind;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -287,7 +288,7 @@ impl ControlLoop {
             // A worker that has ended needs no lane.
             let _ = worker.send(lane);
         }
-        spawn_local(control_lane.run(Rc::new(Arc::clone(&inbox))));
+        spawn_local(control_lane.run(Arc::clone(&inbox) as Arc<dyn PeerHandler>));
         // The node serves at once if it was alone until now, or if it has no node to join and a
         // random port that no other node can know.
         let serves = config.starts_alone || seed_search.wait_all_met.is_zero();
