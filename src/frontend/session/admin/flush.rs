@@ -131,12 +131,14 @@ fn flush_everywhere(
         format.render_failure(failure, out.bytes());
         return Sequel::Continue;
     }
-    let Some(order) = apply().filter(|_| client.worker().is_clustered()) else {
-        out.bytes().append(&mut confirmation);
-        return Sequel::Continue;
-    };
-    batch.await_flush(order, format, confirmation);
-    Sequel::EndBatch
+    if let Some(order) = apply()
+        && client.worker().is_clustered()
+    {
+        batch.await_flush(order, format, confirmation);
+        return Sequel::EndBatch;
+    }
+    out.bytes().append(&mut confirmation);
+    Sequel::Continue
 }
 
 /// The delay ends at the start of its last second, so a delay of one second takes effect at once.
