@@ -7,6 +7,7 @@
 //! So a node postpones those for which the batch has no room. They are fetched a window at a time, each once the
 //! client has taken the earlier ones.
 
+use crate::BatchReport;
 use bytes::Bytes;
 use ringcached_connections::{BUDGET_STEP_BYTES, Output, Pressure, Reserved};
 use ringcached_delivery::{ReplyRoom, RequestAnswer, RequestSet, Value};
@@ -19,7 +20,7 @@ use std::task::{Context, Poll, Waker};
 
 /// A batch ends once it has this many requests or bytes, or a few while memory is short.
 const REQUESTS_HIGH: usize = 256;
-const BYTES_HIGH: usize = 256 << 10;
+pub(crate) const BYTES_HIGH: usize = 256 << 10;
 const REQUESTS_UNDER_PRESSURE: usize = 16;
 
 /// The bytes of postponed values that are fetched at a time, unless a single one is larger.
@@ -62,7 +63,10 @@ pub struct HeldBatch<S = ()> {
     /// A bit for the hash of each key, so that most other keys need no search.
     key_bits: u128,
     has_writes: bool,
+    /// The writes that may cost as much as a large value however short they are, and the longest value that any write
+    /// has left. A counter is never large.
     rewrites: usize,
+    value_len_max: usize,
     /// The memory that the requests take while the sender has them.
     sent_bytes: usize,
     stage: BatchStage,
@@ -133,6 +137,7 @@ impl<S: Default> HeldBatch<S> {
         self.key_bits = 0;
         self.has_writes = false;
         self.rewrites = 0;
+        self.value_len_max = 0;
         self.window_memory = None;
         is_small
     }
@@ -164,12 +169,12 @@ impl<S: Default> HeldBatch<S> {
         self.has_writes
     }
 
-    /// The number of writes that may cost as much as a large value, however short they are, because the replicas get
-    /// the item that they leave. A counter is never large.
+    /// How the batch has gone, once its replies are written.
     #[inline]
     #[must_use]
-    pub fn rewrites(&self) -> usize {
-        self.rewrites
+    pub fn report(&self, now: Timestamp, has_failed: bool) -> BatchReport {
+        let Self { rewrites, value_len_max, .. } = *self;
+        BatchReport { elapsed: now.since(self.now()), rewrites, value_len_max, has_failed }
     }
 
     /// Whether further requests belong in the next batch.
@@ -352,6 +357,12 @@ impl<S: Default> HeldBatch<S> {
                 self.written = (number, from);
                 self.stage = BatchStage::Delivering;
                 return RepliesWritten::Some;
+            }
+            if place.writes
+                && let RequestAnswer::Done(Response { item: Some(item), .. }, _) =
+                    self.requests.answer(number)
+            {
+                self.value_len_max = self.value_len_max.max(item.value_len);
             }
             write_answer(&self.answered(number), out);
         }

@@ -4,40 +4,44 @@
 //!
 //! - **The batch is too much work.** A short `append` or `touch` makes the primary copy the whole value to each
 //!   replica, so twenty of them may be 20 MB. With a few such clients, a healthy cluster would miss every deadline.
-//!   So the number of these *rewrites* in a batch is a window, as in TCP: it starts small, doubles while batches are
-//!   quick, and halves when one is slow. The others stay unread, which slows the client down instead of failing it.
+//!   The size of these *rewrites* only shows in their replies. So each pipeline begins with a few, and its batches
+//!   grow as long as the items turn out to be small. The rest stays unread, which slows the client down instead of
+//!   failing it. Latency would be a poor signal, because it would also shrink the batches on a slow link.
 //! - **A node is frozen.** Each batch of a long pipeline would wait for the whole deadline. So the input behind a
 //!   batch that has failed is *overdue*, and gets [less time](BatchPace::Overdue). That lasts for one deadline in
 //!   all, or requests that need more time would keep each other overdue for as long as the client sends any.
 
+use crate::batch::BYTES_HIGH;
 use ringcached_delivery::BatchPace;
 use std::time::Duration;
 
-/// The rewrites in a connection's first batch.
+/// The rewrites in the first batch of a pipeline.
 const FIRST_WINDOW: u8 = 2;
 
-/// A batch is slow if it takes this part of the deadline. That leaves a margin for all clients to double at once.
-const SLOW_PARTS: u32 = 8;
+/// With this factor, a `gat` of 170 small items takes four round trips.
+const GROWTH: usize = 4;
 
 /// Decides how much the next batch of a connection may hold, and how long it may take. It is kept small, because
 /// every idle connection has one.
 #[derive(Clone, Copy, Debug)]
 pub struct Pacing {
+    /// The most rewrites in the next batch.
     window: u8,
     is_overdue: bool,
     /// How much longer overdue input gets less time, in 255ths of the deadline.
     hurry_left: u8,
 }
 
-/// How a batch has gone.
+/// How a batch [has gone](crate::HeldBatch::report).
 #[derive(Clone, Copy, Debug)]
 pub struct BatchReport {
     /// The time from its start to its answers.
-    pub elapsed: Duration,
-    /// The number of its [rewrites](crate::HeldBatch::rewrites).
-    pub rewrites: usize,
+    pub(crate) elapsed: Duration,
+    pub(crate) rewrites: usize,
+    /// The length of the longest value that its writes are known to have left.
+    pub(crate) value_len_max: usize,
     /// Whether a request has failed, so that the input behind it has waited in vain.
-    pub has_failed: bool,
+    pub(crate) has_failed: bool,
 }
 
 impl Default for Pacing {
@@ -47,7 +51,7 @@ impl Default for Pacing {
 }
 
 impl Pacing {
-    /// The most [rewrites](crate::HeldBatch::rewrites) for the next batch.
+    /// The most writes in the next batch that make the primary copy an item of unknown size.
     #[inline]
     #[must_use]
     pub fn rewrites_max(self) -> usize {
@@ -71,10 +75,12 @@ impl Pacing {
     /// Learns from a batch that has been answered. `deadline` is the time that a batch usually gets.
     #[inline]
     pub fn record(&mut self, batch: BatchReport, deadline: Duration) {
-        if batch.rewrites > 0 && batch.elapsed > deadline / SLOW_PARTS {
-            self.window = batch.rewrites.div_ceil(2) as u8;
-        } else if batch.rewrites >= self.rewrites_max() {
-            self.window = self.window.saturating_mul(2);
+        if batch.rewrites > 0 {
+            // A write that has failed says nothing about the size of its item.
+            let growth = if batch.has_failed { 1 } else { GROWTH };
+            let wanted = (growth * batch.rewrites).max(self.window.into());
+            let fitting = BYTES_HIGH / batch.value_len_max.max(1);
+            self.window = wanted.min(fitting).clamp(1, u8::MAX.into()) as u8;
         }
         if self.hurry_left > 0 {
             let used = batch.elapsed.div_duration_f32(deadline) * f32::from(u8::MAX);
@@ -85,11 +91,11 @@ impl Pacing {
         }
     }
 
-    /// Records that no input is left that has waited for an earlier batch.
+    /// Records that no input is left that has waited for an earlier batch. The next pipeline starts over, because a
+    /// pooled connection may use it for quite different items.
     #[inline]
     pub fn catch_up(&mut self) {
-        self.is_overdue = false;
-        self.hurry_left = 0;
+        *self = Self::default();
     }
 }
 
@@ -99,41 +105,38 @@ mod tests {
 
     const DEADLINE: Duration = Duration::from_millis(400);
 
-    /// Records a batch with as many rewrites as the window allows, and returns the next window.
-    fn fill_window(pacing: &mut Pacing, ms: u64) -> usize {
-        let elapsed = Duration::from_millis(ms);
-        let batch = BatchReport { elapsed, rewrites: pacing.rewrites_max(), has_failed: false };
+    /// Records a slow batch with as many rewrites as the window allows, and returns the next window.
+    fn rewrite(pacing: &mut Pacing, value_len_max: usize) -> usize {
+        let rewrites = pacing.rewrites_max();
+        let batch =
+            BatchReport { elapsed: DEADLINE / 2, rewrites, value_len_max, has_failed: false };
         pacing.record(batch, DEADLINE);
         pacing.rewrites_max()
     }
 
     fn fail(pacing: &mut Pacing, ms: u64) {
         let elapsed = Duration::from_millis(ms);
-        pacing.record(BatchReport { elapsed, rewrites: 0, has_failed: true }, DEADLINE);
+        let rewrites = pacing.rewrites_max();
+        pacing.record(
+            BatchReport { elapsed, rewrites, value_len_max: 0, has_failed: true },
+            DEADLINE,
+        );
     }
 
     #[test]
-    fn the_window_doubles_while_batches_are_quick_and_halves_when_they_are_slow() {
+    fn the_window_follows_the_size_of_the_items() {
         let mut pacing = Pacing::default();
-        assert_eq!(
-            [1; 8].map(|ms| fill_window(&mut pacing, ms)),
-            [4, 8, 16, 32, 64, 128, 255, 255]
-        );
-        assert_eq!(
-            [51; 9].map(|ms| fill_window(&mut pacing, ms)),
-            [128, 64, 32, 16, 8, 4, 2, 1, 1]
-        );
-        assert_eq!(fill_window(&mut pacing, 50), 2);
+        assert_eq!([100; 5].map(|len| rewrite(&mut pacing, len)), [8, 32, 128, 255, 255]);
+        assert_eq!([50_000, 1_000_000, 0].map(|len| rewrite(&mut pacing, len)), [5, 1, 4]);
     }
 
     #[test]
-    fn batches_that_do_not_use_the_window_do_not_widen_it() {
+    fn neither_an_earlier_pipeline_nor_a_failure_widens_the_window() {
         let mut pacing = Pacing::default();
-        for (ms, rewrites) in [(1, 1), (1, 0), (300, 0)] {
-            let elapsed = Duration::from_millis(ms);
-            pacing.record(BatchReport { elapsed, rewrites, has_failed: false }, DEADLINE);
-            assert_eq!(pacing.rewrites_max(), 2);
-        }
+        rewrite(&mut pacing, 100);
+        pacing.catch_up();
+        fail(&mut pacing, 400);
+        assert_eq!(pacing.rewrites_max(), 2);
     }
 
     #[test]

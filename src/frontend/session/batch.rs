@@ -362,7 +362,7 @@ impl<'a> RequestBatch<'a> {
         self.unfinished().await_flush(flush);
     }
 
-    /// Has the batch end after as many [rewrites](ringcached_pipeline::HeldBatch::rewrites) as `pacing` allows, and
+    /// Has the batch end where [`Pacing`] says so, and
     /// refuse writes that are late, even on a node that is alone. A proxy does both itself.
     #[inline]
     pub(super) fn restrict(&mut self, pacing: Pacing, late: LateWrites) {

@@ -356,6 +356,22 @@ fn a_pipeline_of_writes_that_may_copy_large_values_begins_with_small_batches() {
 }
 
 #[test]
+fn the_next_batch_of_such_writes_depends_on_the_size_of_their_items() {
+    for (value_len, expected) in [(10, 8), (60_000, 4)] {
+        let mut scene = Scene::new(&[ME]);
+        let set = format!("set 100 0 0 {value_len}\r\n{}\r\n", "x".repeat(value_len));
+        assert_eq!(scene.exchange(&set), "STORED\r\n");
+        let lines: Vec<_> = (100..200).map(|key| format!("append {key} 0 0 1\r\nx\r\n")).collect();
+        let input = lines.concat().into_bytes();
+        // This has a single node route its requests as a cluster does.
+        scene.session.set_pressure(Pressure::Replies);
+        let first = scene.session.answer(&input, &mut Output::default()).used;
+        let second = scene.session.answer(&input[first..], &mut Output::default()).used;
+        assert_eq!([first, second], [2, expected].map(|count| count * lines[0].len()));
+    }
+}
+
+#[test]
 fn a_postponed_write_waits_for_its_turn() {
     let mut scene = Scene::new(&[ME]);
     scene.send(&format!("set k 0 0 10000\r\n{}\r\n", "x".repeat(10_000)));

@@ -105,7 +105,8 @@ fn other_meta<'a>(
                 expiry: flags.ttl.map(expiry),
                 is_from_remote: flags.has(b'G'),
             };
-            (request, Op::Delete(delete), Wanted::NOTHING)
+            // An item that is marked as stale is copied again, so its size limits the rest of a pipeline.
+            (request, Op::Delete(delete), Wanted { metadata: delete.invalidate, ..Wanted::NOTHING })
         }
         MetaCommand::Count(head) => {
             let flags = &head.request.flags;

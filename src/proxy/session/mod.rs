@@ -17,7 +17,7 @@ use ringcached_connections::{
 };
 use ringcached_delivery::{BatchPace, RequestAnswer};
 use ringcached_pipeline::{
-    BatchReport, HeldBatch, InputPosition, LateWrites, Pacing, RepliesWritten, RequestReader,
+    HeldBatch, InputPosition, LateWrites, Pacing, RepliesWritten, RequestReader,
 };
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Op, Timestamp, Wanted};
 use ringcached_telemetry::{Clock, Counters, RecentRequesters};
@@ -170,8 +170,7 @@ impl ProxySession {
                 });
                 let has_more =
                     has_more_input || self.input.has_backlog || matches!(then, Next::Body(_));
-                let elapsed = self.thread.client().now().since(self.began);
-                let report = BatchReport { elapsed, rewrites: batch.rewrites(), has_failed };
+                let report = batch.report(self.thread.client().now(), has_failed);
                 self.input.pacing.record(report, self.thread.deadline());
                 // A client that never pauses has caught up once a whole read has succeeded.
                 if !has_more || has_waited && !has_failed && !has_more_input {
