@@ -9,6 +9,7 @@
 //! reads of the key miss, and a write takes the cleanup along.
 
 use crate::cleanups::removal_of;
+use crate::rewrites::RewriteWindow;
 use crate::{
     CleanupKind, CleanupList, Deadline, DeadlineCheck, KeyCleanup, NextAttempt, Orphans, PeerId,
     PendingList, RequestAnswer, RequestRouter, RequestSet, Route,
@@ -24,6 +25,10 @@ const READ_FAILURES_MAX: u8 = 2;
 
 /// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
 const OVERDUE_PARTS: u64 = 8;
+
+/// Replies keep restarting the deadline of a batch's [rewrites](crate::rewrites) for this many times its length. With a
+/// proxy's default, that is as long as a write may wait for memory.
+const RESTARTS_MAX: u64 = 12;
 
 /// The pause before a request goes to a node again that has deferred it.
 const DEFERRED_MS: u64 = 2;
@@ -42,6 +47,9 @@ pub struct Delivery<S = ()> {
     deadline: Deadline,
     purpose: BatchPurpose,
     pace: BatchPace,
+    timeout_ms: u64,
+    /// None unless some requests wait for others of the batch.
+    rewrites: Option<Box<RewriteWindow>>,
     /// Whether the client has timed out, so that it won't release a lock that it gets.
     has_given_up: bool,
 }
@@ -147,7 +155,23 @@ impl<S> Delivery<S> {
         }
         let parts = if pace == BatchPace::Overdue { OVERDUE_PARTS } else { 1 };
         let deadline = Deadline::new(now, timeout_ms.div_ceil(parts));
-        Self { requests, unanswered, accepted: now, deadline, purpose, pace, has_given_up: false }
+        // A proxy has its own window, and an overdue batch has no time for one.
+        let rewrites = if purpose == BatchPurpose::Client && pace == BatchPace::Usual {
+            RewriteWindow::new(&requests, now.after_ms(timeout_ms / 2))
+        } else {
+            None
+        };
+        Self {
+            requests,
+            unanswered,
+            accepted: now,
+            deadline,
+            purpose,
+            pace,
+            timeout_ms,
+            rewrites,
+            has_given_up: false,
+        }
     }
 
     /// The requests, with the answers so far.
@@ -226,9 +250,37 @@ impl<S> Delivery<S> {
         (0..self.requests.len()).for_each(|number| self.advance(number, now, router, cleanups));
     }
 
-    /// Takes the next step for a request, if there is one to take now.
+    /// Takes the next step for a request, if there is one to take now. If it has been answered, that may be to send
+    /// others that have waited for it.
     #[inline]
     pub fn advance(
+        &mut self,
+        number: usize,
+        now: Timestamp,
+        router: &mut impl RequestRouter<State = S>,
+        cleanups: &mut impl CleanupList,
+    ) {
+        let mut next = Some(number);
+        if self.rewrites.as_ref().is_some_and(|window| window.holds(number)) {
+            next = self.release_rewrite(now);
+        }
+        while let Some(number) = next {
+            self.step(number, now, router, cleanups);
+            next = self.release_rewrite(now);
+        }
+    }
+
+    #[inline]
+    fn release_rewrite(&mut self, now: Timestamp) -> Option<usize> {
+        let window = self.rewrites.as_mut()?;
+        let number = window.release(now);
+        self.deadline.check_by(window.ends_at());
+        self.rewrites.take_if(|window| window.is_empty());
+        number
+    }
+
+    #[inline]
+    fn step(
         &mut self,
         number: usize,
         now: Timestamp,
@@ -550,6 +602,11 @@ impl<S> Delivery<S> {
 
     fn orphan(&mut self, has_given_up: bool, now: Timestamp, cleanups: &mut impl CleanupList) {
         self.has_given_up |= has_given_up;
+        // Nobody is left to slow down, and the client may soon write the same keys through another connection.
+        if let Some(window) = &mut self.rewrites {
+            window.set_end(now);
+            self.deadline.check_by(now);
+        }
         for number in 0..self.requests.len() {
             let request = self.requests.request(number);
             if self.requests.is_answered(number) {
@@ -606,6 +663,13 @@ impl<S> Delivery<S> {
     ) {
         self.requests.set_answer(number, answer);
         self.unanswered -= 1;
+        if let Some(window) = &mut self.rewrites
+            && window.record(&self.requests, number)
+            && now < window.ends_at().min(self.accepted.after_ms(RESTARTS_MAX * self.timeout_ms))
+        {
+            window.set_end(now.after_ms(self.timeout_ms / 2));
+            self.deadline.restart(now);
+        }
         if !matches!(answer, RequestAnswer::Done(..)) || self.has_given_up {
             self.clean_up_after(number, now, cleanups);
         }

@@ -20,6 +20,7 @@ mod delivery;
 mod orphans;
 mod pending;
 mod requests;
+mod rewrites;
 mod router;
 
 pub use cleanups::{Cleaner, CleanupList};

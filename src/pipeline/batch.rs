@@ -7,11 +7,10 @@
 //! So a node postpones those for which the batch has no room. They are fetched a window at a time, each once the
 //! client has taken the earlier ones.
 
-use crate::BatchReport;
 use bytes::Bytes;
 use ringcached_connections::{BUDGET_STEP_BYTES, Output, Pressure, Reserved};
 use ringcached_delivery::{ReplyRoom, RequestAnswer, RequestSet, Value};
-use ringcached_protocol::item::{Failure, Op, Request, Response, Timestamp};
+use ringcached_protocol::item::{Failure, Request, Response, Timestamp};
 use ringcached_protocol::memcache::ReplyFormat;
 use ringcached_ring::KeyHash;
 use std::mem;
@@ -20,7 +19,7 @@ use std::task::{Context, Poll, Waker};
 
 /// A batch ends once it has this many requests or bytes, or a few while memory is short.
 const REQUESTS_HIGH: usize = 256;
-pub(crate) const BYTES_HIGH: usize = 256 << 10;
+const BYTES_HIGH: usize = 256 << 10;
 const REQUESTS_UNDER_PRESSURE: usize = 16;
 
 /// The bytes of postponed values that are fetched at a time, unless a single one is larger.
@@ -63,10 +62,6 @@ pub struct HeldBatch<S = ()> {
     /// A bit for the hash of each key, so that most other keys need no search.
     key_bits: u128,
     has_writes: bool,
-    /// The writes that may cost as much as a large value however short they are, and the longest value that any write
-    /// has left. A counter is never large.
-    rewrites: usize,
-    value_len_max: usize,
     /// The memory that the requests take while the sender has them.
     sent_bytes: usize,
     stage: BatchStage,
@@ -136,8 +131,6 @@ impl<S: Default> HeldBatch<S> {
         self.written = (0, 0);
         self.key_bits = 0;
         self.has_writes = false;
-        self.rewrites = 0;
-        self.value_len_max = 0;
         self.window_memory = None;
         is_small
     }
@@ -169,22 +162,12 @@ impl<S: Default> HeldBatch<S> {
         self.has_writes
     }
 
-    /// How the batch has gone, once its replies are written.
-    #[inline]
-    #[must_use]
-    pub fn report(&self, now: Timestamp, has_failed: bool) -> BatchReport {
-        let Self { rewrites, value_len_max, .. } = *self;
-        BatchReport { elapsed: now.since(self.now()), rewrites, value_len_max, has_failed }
-    }
-
     /// Whether further requests belong in the next batch.
     #[inline]
     #[must_use]
-    pub fn is_full(&self, pressure: Pressure, rewrites_max: usize) -> bool {
+    pub fn is_full(&self, pressure: Pressure) -> bool {
         let bytes = self.requests.payload_bytes() + self.local_replies.len();
-        if self.rewrites >= rewrites_max {
-            true
-        } else if pressure == Pressure::None {
+        if pressure == Pressure::None {
             self.places.len() >= REQUESTS_HIGH || bytes >= BYTES_HIGH
         } else {
             self.places.len() >= REQUESTS_UNDER_PRESSURE || bytes >= BUDGET_STEP_BYTES
@@ -228,9 +211,6 @@ impl<S: Default> HeldBatch<S> {
         });
         let writes = !request.never_writes();
         self.has_writes |= writes;
-        if writes && request.op.builds_on_old_value() && !request.reads() {
-            self.rewrites += usize::from(!matches!(request.op, Op::Arithmetic(_)));
-        }
         self.key_bits |= bit_of(request.key.hash);
         self.places.push(ReplyPlace {
             at,
@@ -357,12 +337,6 @@ impl<S: Default> HeldBatch<S> {
                 self.written = (number, from);
                 self.stage = BatchStage::Delivering;
                 return RepliesWritten::Some;
-            }
-            if place.writes
-                && let RequestAnswer::Done(Response { item: Some(item), .. }, _) =
-                    self.requests.answer(number)
-            {
-                self.value_len_max = self.value_len_max.max(item.value_len);
             }
             write_answer(&self.answered(number), out);
         }

@@ -5,8 +5,7 @@
 //! through the connection's gate, and answers those that are invalid. The others go to a [`RequestSink`], which is a
 //! batch of a node or of a proxy. So a client cannot tell the two apart by what they accept.
 //!
-//! Requests that have to wait go into a [`HeldBatch`], which keeps a place for each reply. [`Pacing`] fits the next
-//! batch to how the last one has gone.
+//! Requests that have to wait go into a [`HeldBatch`], which keeps a place for each reply.
 //!
 //! It must not know stores, rings or other nodes, and does no I/O.
 
@@ -14,7 +13,7 @@ mod batch;
 mod items;
 mod late;
 mod lookahead;
-mod pacing;
+mod overdue;
 mod reader;
 mod sink;
 
@@ -22,6 +21,6 @@ pub use batch::{
     AnsweredRequest, BatchSender, HeldBatch, RepliesWritten, RoomWait, render_response,
 };
 pub use late::LateWrites;
-pub use pacing::{BatchReport, Pacing};
+pub use overdue::{BatchReport, OverdueInput};
 pub use reader::{InputPosition, RequestReader};
 pub use sink::RequestSink;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use ringcached_cluster::PlacedKey;
 use ringcached_connections::{BUDGET_STEP_BYTES, Output, Pressure};
 use ringcached_delivery::BatchPace;
-use ringcached_pipeline::{LateWrites, Pacing, render_response};
+use ringcached_pipeline::{LateWrites, render_response};
 use ringcached_protocol::item::{
     Get, HashedKey, Meta, Op, Outcome, Request, Response, Timestamp, Wanted, WantedValue,
 };
@@ -40,7 +40,6 @@ pub(super) struct RequestBatch<'a> {
     is_clustered: bool,
     pressure: Pressure,
     output_bytes_high: usize,
-    rewrites_max: usize,
     /// The deadline of the proxy that has sent the requests.
     relayed_until: Option<Timestamp>,
     /// None as long as every reply is final.
@@ -62,7 +61,6 @@ impl<'a> RequestBatch<'a> {
             is_clustered: worker.is_clustered() || is_short,
             pressure,
             output_bytes_high: if is_short { BUDGET_STEP_BYTES } else { OUTPUT_BYTES_HIGH },
-            rewrites_max: usize::MAX,
             relayed_until: None,
             unfinished: None,
         }
@@ -362,11 +360,9 @@ impl<'a> RequestBatch<'a> {
         self.unfinished().await_flush(flush);
     }
 
-    /// Has the batch end where [`Pacing`] says so, and
-    /// refuse writes that are late, even on a node that is alone. A proxy does both itself.
+    /// Refuses writes that are late, even on a node that is alone.
     #[inline]
-    pub(super) fn restrict(&mut self, pacing: Pacing, late: LateWrites) {
-        self.rewrites_max = pacing.rewrites_max();
+    pub(super) fn refuse_if_late(&mut self, late: LateWrites) {
         if late.are_refused() {
             self.worker.mark_requests_old();
             self.is_clustered = true;
@@ -383,9 +379,10 @@ impl<'a> RequestBatch<'a> {
     #[inline]
     pub(super) fn is_full(&self, out: &Output) -> bool {
         out.len() >= self.output_bytes_high
-            || self.unfinished.as_ref().is_some_and(|unfinished| {
-                unfinished.requests().is_full(self.pressure, self.rewrites_max)
-            })
+            || self
+                .unfinished
+                .as_ref()
+                .is_some_and(|unfinished| unfinished.requests().is_full(self.pressure))
     }
 
     /// Sends the deferred requests, and returns the batch if there are any.

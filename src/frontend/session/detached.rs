@@ -2,13 +2,13 @@
 
 use super::mux::{MuxPlace, MuxSession};
 use super::{InputState, Unfinished};
-use ringcached_pipeline::{LateWrites, Pacing, RequestReader};
+use ringcached_pipeline::{LateWrites, OverdueInput, RequestReader};
 
 /// An [`InputState`] without waiting batches, which belong to their thread.
 pub(super) struct DetachedSession {
     reader: RequestReader,
     limits_version: u16,
-    pacing: Pacing,
+    overdue: OverdueInput,
     late: LateWrites,
     unfinished: Option<Unfinished<MuxPlace>>,
 }
@@ -16,18 +16,18 @@ pub(super) struct DetachedSession {
 impl DetachedSession {
     /// Empties the state of a session that owes no replies.
     pub(super) fn take(state: &mut InputState) -> Self {
-        let InputState { reader, limits_version, pacing, late, unfinished, waiting, .. } =
+        let InputState { reader, limits_version, overdue, late, unfinished, waiting, .. } =
             std::mem::take(state);
         debug_assert!(waiting.is_none(), "its replies would be lost");
         let unfinished = unfinished.map(|request| request.map_mux(|mux| mux.into_place()));
-        Self { reader, limits_version, pacing, late, unfinished }
+        Self { reader, limits_version, overdue, late, unfinished }
     }
 
     pub(super) fn into_state(self) -> InputState {
-        let Self { reader, limits_version, pacing, late, unfinished } = self;
+        let Self { reader, limits_version, overdue, late, unfinished } = self;
         let resume = |place| Box::new(MuxSession::at(place));
         let unfinished = unfinished.map(|request| Box::new(request.map_mux(resume)));
-        InputState { reader, limits_version, pacing, late, unfinished, ..InputState::default() }
+        InputState { reader, limits_version, overdue, late, unfinished, ..InputState::default() }
     }
 }
 

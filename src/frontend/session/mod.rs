@@ -26,7 +26,7 @@ use ringcached_connections::{
     ConnectionHandler, ConnectionRecord, DetachedHandler, Next, Output, Pause, Pressure, Progress,
     SocketState,
 };
-use ringcached_pipeline::{LateWrites, Pacing, RequestReader};
+use ringcached_pipeline::{LateWrites, OverdueInput, RequestReader};
 use ringcached_protocol::item::{HashedKey, Timestamp};
 use ringcached_protocol::memcache::Protocol;
 use ringcached_protocol::mux::{MuxFrame, MuxRequest};
@@ -55,7 +55,7 @@ struct InputState {
     reader: RequestReader,
     /// The version of the rate limits that the gate knows.
     limits_version: u16,
-    pacing: Pacing,
+    overdue: OverdueInput,
     /// The input waits, because this node may have been cut off.
     is_held: bool,
     pressure: Pressure,
@@ -175,7 +175,7 @@ impl ConnectionHandler for Session {
         } else {
             let timer = BatchTimer::start(client);
             let mut batch = RequestBatch::new(client, state.pressure);
-            batch.restrict(state.pacing, state.late);
+            batch.refuse_if_late(state.late);
             let requests = state.reader.requests_in(input);
             let Progress { used, next } = if state.unfinished.is_some() {
                 state.continue_unfinished(client, input, out)
@@ -186,7 +186,7 @@ impl ConnectionHandler for Session {
             let then = state.end_batch(batch, timer, requests, next, out);
             let has_input_left = next == Next::Write && used < input.len();
             if !has_input_left {
-                state.pacing.catch_up();
+                state.overdue.catch_up();
             }
             state.late.end_batch(has_input_left);
             Progress { used, next: then }
@@ -223,7 +223,7 @@ impl ConnectionHandler for Session {
         };
         let timer = BatchTimer::start(client);
         let mut batch = RequestBatch::new(client, state.pressure);
-        batch.restrict(state.pacing, state.late);
+        batch.refuse_if_late(state.late);
         let before = out.len();
         let sink = &mut NodeSink::new(&mut batch, out, &mut state.unfinished);
         state.reader.read_large_value(&head, body, sink);
@@ -362,7 +362,7 @@ impl InputState {
         next: Next,
         out: &mut Output,
     ) -> Next {
-        let Some(mut waiting) = batch.end(self.pacing.pace()) else {
+        let Some(mut waiting) = batch.end(self.overdue.pace()) else {
             timer.finish(self.reader.protocol(), requests);
             return next;
         };
@@ -380,9 +380,9 @@ impl InputState {
             ControlFlow::Break(next) => next,
         };
         let deadline = Duration::from_millis(client.worker().rpc().deadline_ms());
-        self.pacing.record(waiting.report(client.now()), deadline);
+        self.overdue.record(waiting.report(client.now()), deadline);
         if rest.is_empty() {
-            self.pacing.catch_up();
+            self.overdue.catch_up();
         }
         if let Some(waiting) = self.waiting.take() {
             waiting.recycle(client);

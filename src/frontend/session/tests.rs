@@ -341,34 +341,12 @@ fn batches_are_small_when_memory_is_short() {
 }
 
 #[test]
-fn a_pipeline_of_writes_that_may_copy_large_values_begins_with_small_batches() {
-    let first_batch = |request: fn(&str) -> String| {
-        let mut scene = Scene::new(&[ME, OTHER]);
-        let lines: Vec<_> = (100..200).map(|number| request(&number.to_string())).collect();
-        let progress = scene.session.answer(lines.concat().as_bytes(), &mut Output::default());
-        progress.used / lines[0].len()
-    };
-    assert_eq!(first_batch(|key| format!("append {key} 0 0 1\r\nx\r\n")), 2);
-    assert_eq!(first_batch(|key| format!("touch {key} 60\r\n")), 2);
-    assert_eq!(first_batch(|key| format!("gat 60 {key}\r\n")), 2);
-    assert_eq!(first_batch(|key| format!("incr {key} 1\r\n")), 100);
-    assert_eq!(first_batch(|key| format!("set {key} 0 0 1\r\nx\r\n")), 100);
-}
-
-#[test]
-fn the_next_batch_of_such_writes_depends_on_the_size_of_their_items() {
-    for (value_len, expected) in [(10, 8), (60_000, 4)] {
-        let mut scene = Scene::new(&[ME]);
-        let set = format!("set 100 0 0 {value_len}\r\n{}\r\n", "x".repeat(value_len));
-        assert_eq!(scene.exchange(&set), "STORED\r\n");
-        let lines: Vec<_> = (100..200).map(|key| format!("append {key} 0 0 1\r\nx\r\n")).collect();
-        let input = lines.concat().into_bytes();
-        // This has a single node route its requests as a cluster does.
-        scene.session.set_pressure(Pressure::Replies);
-        let first = scene.session.answer(&input, &mut Output::default()).used;
-        let second = scene.session.answer(&input[first..], &mut Output::default()).used;
-        assert_eq!([first, second], [2, expected].map(|count| count * lines[0].len()));
-    }
+fn a_set_behind_many_touches_is_accepted_with_them() {
+    let mut scene = Scene::new(&[ME, OTHER]);
+    let mut lines: Vec<_> = (0..20).map(|key| format!("touch {key} 60 noreply\r\n")).collect();
+    lines.push("set k 0 0 1 noreply\r\nv\r\n".into());
+    let input = lines.concat();
+    assert_eq!(scene.session.answer(input.as_bytes(), &mut Output::default()).used, input.len());
 }
 
 #[test]

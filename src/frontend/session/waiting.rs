@@ -168,9 +168,9 @@ impl WaitingBatch {
     /// How the batch has gone, once it is over.
     #[inline]
     pub(super) fn report(&self, now: Timestamp) -> BatchReport {
-        let has_timed_out = self.forwarding.has_timed_out()
+        let has_failed = self.forwarding.has_timed_out()
             || self.flush.as_ref().is_some_and(|flush| flush.result == Poll::Ready(false));
-        self.requests.report(now, has_timed_out)
+        BatchReport { elapsed: now.since(self.requests.now()), has_failed }
     }
 
     /// Bytes of memory that the batch takes. Large values of this node count only when they are

@@ -105,7 +105,7 @@ fn other_meta<'a>(
                 expiry: flags.ttl.map(expiry),
                 is_from_remote: flags.has(b'G'),
             };
-            // An item that is marked as stale is copied again, so its size limits the rest of a pipeline.
+            // An item that is marked as stale is copied again, so its size limits the rest of its batch.
             (request, Op::Delete(delete), Wanted { metadata: delete.invalidate, ..Wanted::NOTHING })
         }
         MetaCommand::Count(head) => {

@@ -17,7 +17,7 @@ use ringcached_connections::{
 };
 use ringcached_delivery::{BatchPace, RequestAnswer};
 use ringcached_pipeline::{
-    HeldBatch, InputPosition, LateWrites, Pacing, RepliesWritten, RequestReader,
+    BatchReport, HeldBatch, InputPosition, LateWrites, OverdueInput, RepliesWritten, RequestReader,
 };
 use ringcached_protocol::item::{CLIENT_TIMEOUT_MIN, Op, Timestamp, Wanted};
 use ringcached_telemetry::{Clock, Counters, RecentRequesters};
@@ -48,7 +48,7 @@ struct ProxyInput {
     reader: RequestReader,
     late: LateWrites,
     presence: ClientPresence,
-    pacing: Pacing,
+    overdue: OverdueInput,
     /// Whether the socket has input that may have waited for long.
     has_backlog: bool,
     /// The head of a write whose large value is still to arrive.
@@ -125,7 +125,6 @@ impl ProxySession {
             application: Application::new(&self.thread, self.connection.as_deref()),
             batch: &mut batch,
             pressure: self.pressure,
-            rewrites_max: self.input.pacing.rewrites_max(),
             refuses_writes: self.input.late.are_refused(),
             is_client_gone: self.input.presence == ClientPresence::Gone,
             large_head: &mut self.input.large_head,
@@ -141,7 +140,7 @@ impl ProxySession {
         if self.input.presence == ClientPresence::Gone {
             *batch = HeldBatch::default();
         }
-        let mut sender = ProxySender::new(&self.thread, self.input.pacing.pace());
+        let mut sender = ProxySender::new(&self.thread, self.input.overdue.pace());
         batch.send(&mut sender);
         self.input.late.end_batch(next == Next::Write);
         self.awaited = AwaitedReply::Batch(batch, sender, next);
@@ -170,11 +169,12 @@ impl ProxySession {
                 });
                 let has_more =
                     has_more_input || self.input.has_backlog || matches!(then, Next::Body(_));
-                let report = batch.report(self.thread.client().now(), has_failed);
-                self.input.pacing.record(report, self.thread.deadline());
+                let elapsed = self.thread.client().now().since(self.began);
+                let report = BatchReport { elapsed, has_failed };
+                self.input.overdue.record(report, self.thread.deadline());
                 // A client that never pauses has caught up once a whole read has succeeded.
                 if !has_more || has_waited && !has_failed && !has_more_input {
-                    self.input.pacing.catch_up();
+                    self.input.overdue.catch_up();
                 }
                 if written == RepliesWritten::Some {
                     return Next::Write;
@@ -218,7 +218,7 @@ impl ConnectionHandler for ProxySession {
         let now = self.thread.client().now();
         let is_slow = matches!(self.awaited, AwaitedReply::Batch(..))
             && self.thread.is_long(now.since(self.began));
-        let has_waited = self.input.pacing.is_overdue() || self.input.has_backlog;
+        let has_waited = self.input.overdue.exists() || self.input.has_backlog;
         if self.thread.is_behind(now) || is_slow || has_waited {
             let SocketState { has_input, has_hung_up } = look();
             self.input.has_backlog = has_input;

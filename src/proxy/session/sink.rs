@@ -19,7 +19,6 @@ pub(super) struct ProxySink<'a> {
     pub(super) application: Application<'a>,
     pub(super) batch: &'a mut HeldBatch,
     pub(super) pressure: Pressure,
-    pub(super) rewrites_max: usize,
     pub(super) refuses_writes: bool,
     /// Whether the client has timed out, and reads no more replies.
     pub(super) is_client_gone: bool,
@@ -83,7 +82,7 @@ impl<'a> RequestSink for ProxySink<'a> {
 
     #[inline]
     fn is_full(&self) -> bool {
-        self.batch.is_full(self.pressure, self.rewrites_max)
+        self.batch.is_full(self.pressure)
     }
 
     #[inline]

@@ -393,7 +393,8 @@ impl Dispatch {
             batch.end_attempt(number, peer as PeerId, outcome, now, ledger);
         });
         self.apply_side_news(now);
-        if batch_of(&mut self.batches, at).is_some() {
+        let is_open = |batch: &OpenBatch| batch.serial == at.serial && !batch.delivery.is_over();
+        if self.batches.get(slot).is_some_and(is_open) {
             self.drive(slot, now, |batch, router, ledger| {
                 batch.advance(number, now, router, ledger);
             });

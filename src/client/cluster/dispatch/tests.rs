@@ -216,10 +216,11 @@ impl Rig {
     }
 
     fn submit_without_carrying(&mut self, command: &str) -> usize {
-        let parsed = ItemRequest::parse(Protocol::Text, command.as_bytes(), 0).unwrap();
-        let value = parsed.body().and_then(|body| parsed.value_in(body)).unwrap_or_default();
         let mut requests = RequestSet::default();
-        requests.push(&parsed.translate(value, self.now).0, None, ReplyRoom::Shared);
+        for parsed in ItemRequest::all_in(Protocol::Text, command.as_bytes(), 0) {
+            let value = parsed.body().and_then(|body| parsed.value_in(body)).unwrap_or_default();
+            requests.push(&parsed.translate(value, self.now).0, None, ReplyRoom::Shared);
+        }
         self.dispatch.submit(requests, BatchPace::Usual, self.now)
     }
 
@@ -812,6 +813,67 @@ fn fetching_the_postponed_value_of_a_write_does_not_count_as_a_retry() {
     rig.carry();
     assert!(rig.arrival().write.unwrap().attempt.is_retry(), "it must not be executed twice");
     assert_eq!(rig.dispatch.counts().writes_retried, 0);
+}
+
+fn appends(count: usize) -> String {
+    let lines: Vec<_> = (0..count).map(|key| format!("append {key} 0 0 1\r\nx\r\n")).collect();
+    lines.concat()
+}
+
+/// Answers what arrives after 150 ms each time, and returns how many requests each round has had.
+fn rounds_of_appends(count: usize, value_len: usize) -> Vec<usize> {
+    let item = ItemFacts {
+        flags: 0,
+        cas: 1,
+        ttl: Ttl::Forever,
+        idle_s: 0,
+        was_fetched: false,
+        is_stale: false,
+        value_len,
+        footprint: 0,
+    };
+    let stored = Response { outcome: Outcome::Stored, item: Some(item), old_ttl: None };
+    let mut rig = Rig::new();
+    let slot = rig.submit(&appends(count));
+    let mut rounds = Vec::new();
+    while !rig.arrived.is_empty() {
+        rounds.push(rig.arrived.len());
+        rig.pass(150);
+        for arrival in std::mem::take(&mut rig.arrived) {
+            rig.reply(arrival, MuxResult::Done(stored));
+        }
+    }
+    let Poll::Ready(requests) = rig.dispatch.poll_batch(slot, Waker::noop()) else {
+        panic!("some were never sent");
+    };
+    assert!((0..count).all(|number| requests.outcome(number) == Some(Outcome::Stored)));
+    rounds
+}
+
+#[test]
+fn appends_to_large_items_are_slowed_down_instead_of_failed() {
+    assert_eq!(rounds_of_appends(20, 1_000_000), [2; 10]);
+    assert_eq!(rounds_of_appends(50, 100), [2, 4, 8, 16, 16, 4]);
+}
+
+#[test]
+fn appends_without_a_reply_hold_the_others_up_for_half_of_one_deadline() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(&(appends(20) + SET));
+    assert_eq!(rig.arrived.len(), 3, "the set does not wait");
+    rig.pass(DEADLINE_MS / 2);
+    assert_eq!(rig.arrived.len(), 21);
+    rig.pass(DEADLINE_MS / 2);
+    assert_eq!(rig.result(slot), "Unanswered { was_sent: true }");
+}
+
+#[test]
+fn the_appends_of_a_client_that_has_hung_up_are_sent_at_once() {
+    let mut rig = Rig::new();
+    let slot = rig.submit(&appends(20));
+    rig.dispatch.hang_up(slot, rig.now);
+    rig.pass(TICK_MS);
+    assert_eq!(rig.arrived.len(), 20);
 }
 
 #[test]

@@ -1,0 +1,90 @@
+//! Keeps a long pipeline from waiting for a frozen node once for each of its batches.
+//!
+//! The input behind a batch that has failed is *overdue*, and gets [less time](BatchPace::Overdue). That lasts for one
+//! deadline in all, or requests that need more time would keep each other overdue for as long as the client sends any.
+
+use ringcached_delivery::BatchPace;
+use std::time::Duration;
+
+/// Decides how long the next batch of a connection may take. It is kept small, because every idle connection has one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OverdueInput {
+    exists: bool,
+    /// How much longer it gets less time, in 255ths of the deadline.
+    hurry_left: u8,
+}
+
+/// How a batch has gone.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchReport {
+    /// The time from its start to its answers.
+    pub elapsed: Duration,
+    /// Whether a request has failed, so that the input behind it has waited in vain.
+    pub has_failed: bool,
+}
+
+impl OverdueInput {
+    /// How long the next batch may take.
+    #[inline]
+    #[must_use]
+    pub fn pace(self) -> BatchPace {
+        if self.hurry_left > 0 { BatchPace::Overdue } else { BatchPace::Usual }
+    }
+
+    /// Whether the input that is left has waited for a batch that failed.
+    #[inline]
+    #[must_use]
+    pub fn exists(self) -> bool {
+        self.exists
+    }
+
+    /// Learns from a batch that has been answered. `deadline` is the time that a batch usually gets.
+    #[inline]
+    pub fn record(&mut self, batch: BatchReport, deadline: Duration) {
+        if self.hurry_left > 0 {
+            let used = batch.elapsed.div_duration_f32(deadline) * f32::from(u8::MAX);
+            self.hurry_left = self.hurry_left.saturating_sub(used as u8);
+        } else if batch.has_failed {
+            *self = Self { exists: true, hurry_left: u8::MAX };
+        }
+    }
+
+    /// Records that no input is left that has waited for an earlier batch.
+    #[inline]
+    pub fn catch_up(&mut self) {
+        *self = Self::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fail(overdue: &mut OverdueInput, ms: u64) {
+        let batch = BatchReport { elapsed: Duration::from_millis(ms), has_failed: true };
+        overdue.record(batch, Duration::from_millis(400));
+    }
+
+    #[test]
+    fn requests_that_need_more_time_do_not_keep_each_other_overdue() {
+        let mut overdue = OverdueInput::default();
+        fail(&mut overdue, 400);
+        for _ in 0..9 {
+            assert_eq!(overdue.pace(), BatchPace::Overdue);
+            fail(&mut overdue, 50);
+        }
+        assert_eq!(overdue.pace(), BatchPace::Usual);
+        assert!(overdue.exists(), "its client may still have given up");
+    }
+
+    #[test]
+    fn a_pipeline_whose_requests_fail_at_once_is_overdue_until_it_has_caught_up() {
+        let mut overdue = OverdueInput::default();
+        fail(&mut overdue, 400);
+        (0..1000).for_each(|_| fail(&mut overdue, 0));
+        assert_eq!(overdue.pace(), BatchPace::Overdue);
+        overdue.catch_up();
+        assert_eq!(overdue.pace(), BatchPace::Usual);
+        assert!(!overdue.exists());
+    }
+}
