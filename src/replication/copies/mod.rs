@@ -80,7 +80,8 @@ impl Replicator {
         let (owners, write_only) = view.owners_for_write(placed);
         let others = write_only.iter().filter(|&owner| !owners.contains(owner));
         // While fallback nodes serve the key, an owner that is about to lose it may be catching up.
-        let on_ring = if view.is_changing() { placed.owners_in(view.read_table()) } else { owners };
+        let ring_owners = placed.owners_in(view.read_table());
+        let on_ring = if view.is_changing() { ring_owners } else { owners };
         let bypassed =
             on_ring.iter().filter(|&owner| !owners.contains(owner) && !write_only.contains(owner));
         let others = others.chain(bypassed).map(|owner| (owner, needs_all));
@@ -102,6 +103,14 @@ impl Replicator {
                 batch.add_required_copy(node, written, content);
             } else {
                 batch.add_copy(node, written, content);
+            }
+        }
+        // Fallback owners are chosen among the live nodes. So a node that has yet to hear that another is down may
+        // take that one for an owner, and let a proxy read its copy.
+        if owners != ring_owners {
+            let roster = view.roster();
+            for down in roster.on_read_ring().filter(|&node| !roster.keeps_copies(node)) {
+                batch.leave_out(view.node(down));
             }
         }
         for &index in view.returning() {

@@ -37,6 +37,14 @@ fn random_schedules_with_flash_keep_the_guarantees() {
     check_all(random_schedules("8..12").map(Schedule::with_flash));
 }
 
+/// Both owners of a key are on the other side of a partition, and one of its fallback owners is then cut off. The primary
+/// notices that before the node through which a proxy writes.
+#[test]
+#[ignore = "full suite"]
+fn a_proxy_reads_no_old_value_from_a_fallback_owner_that_the_primary_has_replaced() {
+    check_all([Schedule::random(122).with_applications().with_proxies()].into_iter());
+}
+
 fn random_schedules(seeds: &str) -> impl Iterator<Item = Schedule> {
     let seeds = crate::range_from("SIMULATION_SCHEDULES", seeds);
     seeds.map(|seed| Schedule::random(seed).with_applications().with_proxies())
