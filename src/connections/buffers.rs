@@ -1,5 +1,6 @@
 //! The buffers that a connection owns. An idle connection has none.
 
+use super::backlog::Backlog;
 use super::budget::BUDGET_STEP_BYTES;
 use super::stream::Stream;
 use super::worker_state::WorkerState;
@@ -15,6 +16,8 @@ use tokio::io::ReadBuf;
 pub(super) struct ConnectionBuffers {
     /// Input that waits for the rest of its request.
     pub(super) input: Vec<u8>,
+    /// Set while there are complete requests that wait for their batch.
+    pub(super) backlog: Option<Backlog>,
     /// A large value that is being received.
     pub(super) body: Option<PartialValue>,
     /// Replies that the client has not read yet.
@@ -38,7 +41,10 @@ pub(super) enum RequestSize {
 
 impl ConnectionBuffers {
     pub(super) fn is_empty(&self) -> bool {
-        self.input.is_empty() && self.body.is_none() && self.unsent.is_none()
+        self.input.is_empty()
+            && self.body.is_none()
+            && self.unsent.is_none()
+            && !self.backlog.is_some_and(Backlog::is_in_socket)
     }
 
     /// Bytes of memory that the buffers take.

@@ -13,6 +13,7 @@
 //! A connection that is told to move to another worker stops reading until it owes no replies. So nothing that it
 //! does there can overtake what it has done here.
 
+use super::backlog::Backlog;
 use super::budget::BUDGET_STEP_BYTES;
 use super::buffers::{ConnectionBuffers, PartialValue, RequestSize};
 use super::handler::DetachedHandler;
@@ -20,7 +21,7 @@ use super::inbox::{ArrivingConnection, MovedConnection};
 use super::permits::TOO_MANY;
 use super::record::{CloseReason, ConnectionPhase, ConnectionSignal};
 use super::stream::{
-    Stream, has_hung_up, has_input, has_unread_bytes, poll_hung_up, poll_send, poll_sent,
+    Stream, has_hung_up, has_input, poll_hung_up, poll_send, poll_sent, unread_bytes,
 };
 use super::suspended::{ResumedState, SuspendedConnection};
 use super::worker_state::ConnectionSlot;
@@ -260,7 +261,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             }
             if self.handler.watches_for_hang_up() && poll_hung_up(self.stream.socket(), cx) {
                 let is_buffered = self.buffers.as_ref().is_some_and(|own| !own.input.is_empty());
-                self.handler.client_hung_up(is_buffered || has_unread_bytes(self.stream.socket()));
+                self.handler.client_hung_up(is_buffered || unread_bytes(self.stream.socket()) > 0);
             }
             let outcome = match self.step {
                 ConnectionStep::Close => return self.poll_close(cx),
@@ -384,6 +385,30 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             let has_hung_up = has_hung_up(self.stream.socket());
             self.handler.input_was_paused(Pause { length: buffers.paused_for, has_hung_up });
         }
+        // The hang-up is looked at first, so that the client's last bytes cannot arrive in between.
+        if let Some(ConnectionBuffers { backlog: Some(backlog), .. }) = self.buffers.as_deref_mut()
+            && let socket = self.stream.socket()
+            && let Some(pause) =
+                backlog.inspect(has_hung_up(socket), unread_bytes(socket), Instant::now())
+        {
+            self.handler.input_was_paused(pause);
+        }
+    }
+
+    #[inline]
+    fn count_read(&mut self, bytes: usize) {
+        self.slot.worker.connections().count_read(bytes);
+        if let Some(ConnectionBuffers { backlog: Some(backlog), .. }) = self.buffers.as_deref_mut()
+        {
+            backlog.record_read(bytes);
+        }
+    }
+
+    /// Records that more input has arrived than the last batch has used.
+    fn begin_backlog(&mut self) {
+        let socket = self.stream.socket();
+        let backlog = &mut self.buffers.get_or_insert_default().backlog;
+        backlog.get_or_insert_with(|| Backlog::new(unread_bytes(socket), Instant::now()));
     }
 
     /// Waits for more input, or closes the connection during a shutdown: all received requests are
@@ -497,17 +522,21 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
             self.step = ConnectionStep::Close;
             return Poll::Ready(Ok(BatchOutcome::Done));
         }
-        worker.connections().count_read(received);
+        self.count_read(received);
         if buffered > 0 {
             self.slot.record.count_transfer(received, worker.now_s());
         }
         if joined < buffered {
             self.buffers_mut().input.extend_from_slice(&input[..received]);
+            self.begin_backlog();
             return Poll::Ready(self.answer_buffered(cx));
         }
         let input = &input[..joined + received];
         let used = self.answer(input, cx)?;
         self.buffer_input(&input[used..]);
+        if is_full || used < input.len() && self.step != ConnectionStep::Read {
+            self.begin_backlog();
+        }
         self.finish_batch();
         let in_body = self.step == ConnectionStep::Body;
         self.bulky = in_body || self.bulky && !is_full;
@@ -669,7 +698,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
                 self.step = ConnectionStep::Close;
                 return Poll::Ready(Ok(()));
             }
-            self.slot.worker.connections().count_read(received);
+            self.count_read(received);
             self.slot.record.count_transfer(received, self.slot.worker.now_s());
             if grows {
                 self.count_memory();

@@ -21,7 +21,8 @@ pub trait ConnectionHandler {
     /// Tells what memory is short, before the next input is handled.
     fn set_pressure(&mut self, _pressure: Pressure) {}
 
-    /// Tells that the next input has waited for memory, before it is handled.
+    /// Tells that the next input has waited, before it is handled: for memory, or behind earlier requests until its
+    /// client has hung up.
     fn input_was_paused(&mut self, _pause: Pause) {}
 
     /// Offers a look at the socket, before the next input or reply is handled. It costs a system call.
@@ -139,7 +140,7 @@ pub trait HandlerFactory: 'static {
 /// again, once in the link to the other node, and once to be stored as a replica.
 pub const FORWARDED_COPIES: usize = 3;
 
-/// The wait of a request for memory.
+/// The wait of a request for memory, or for its turn.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause {
     /// How long it has lasted.

@@ -9,6 +9,7 @@
 //! store or other nodes.
 
 mod accept;
+mod backlog;
 mod balancer;
 mod budget;
 mod buffers;

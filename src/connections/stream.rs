@@ -58,9 +58,9 @@ pub(super) fn has_input(socket: &TcpStream) -> bool {
     is_ready(socket, PollFlags::IN)
 }
 
-/// Like [`has_input`], but the end of the stream does not count.
-pub(super) fn has_unread_bytes(socket: &TcpStream) -> bool {
-    rustix::io::ioctl_fionread(socket).is_ok_and(|bytes| bytes > 0)
+/// The bytes that have arrived and have not been read.
+pub(super) fn unread_bytes(socket: &TcpStream) -> usize {
+    rustix::io::ioctl_fionread(socket).map_or(0, |bytes| bytes as usize)
 }
 
 /// Whether tokio has heard that the client has closed its side, even if input is left.

@@ -149,6 +149,38 @@ fn the_writes_that_a_client_has_queued_before_it_gave_up_do_not_follow_its_next_
 }
 
 #[test]
+fn a_write_behind_many_quick_batches_is_not_executed_after_its_client_gave_up() {
+    const INCREMENTS: usize = 3000;
+    let cluster = Cluster::builder().nodes(2).start();
+    let proxy = Proxy::builder(cluster[0].address()).start();
+    proxy.wait_until_using(2);
+    for connect in [&(|| proxy.connect()) as &dyn Fn() -> _, &|| cluster[0].connect()] {
+        let mut next = connect();
+        store_all(&mut next, &["n", "end"], "0");
+        // Each is a batch of its own, because they have the same key.
+        let increments = "incr n 1 noreply\r\n".repeat(INCREMENTS);
+        let mut first = connect();
+        first.send(increments + "set k 0 0 3 noreply\r\nold\r\ndelete end\r\n");
+        let mut await_progress = || {
+            let before = next.request(&get("n")).unwrap();
+            let is_done = before == hit("n", &INCREMENTS.to_string());
+            wait_until("it goes on", || is_done || next.request(&get("n")).unwrap() != before);
+        };
+        await_progress();
+        // This is the client's timeout.
+        thread::sleep(Duration::from_millis(60));
+        await_progress();
+        await_progress();
+        drop(first);
+
+        next.ask(&set("k", "new"), STORED);
+        wait_until("the pipeline has ended", || next.request(&get("end")).unwrap() == MISS);
+        assert_ne!(next.request(&get("k")).unwrap(), hit("k", "old"));
+        proxy.wait_for_removals();
+    }
+}
+
+#[test]
 fn a_client_that_waits_through_a_stall_of_the_proxy_is_served() {
     let cluster = Cluster::builder().nodes(1).start();
     let proxy = Proxy::builder(cluster[0].address()).start();

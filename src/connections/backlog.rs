@@ -1,0 +1,85 @@
+//! Notices a client that gives up while its pipeline is answered in many quick batches.
+//!
+//! No single batch is slow then, so the handler cannot tell it from a client that has sent its requests and closed at
+//! once, and wants them all executed. The difference is whether the client has stayed connected after its last byte.
+
+use super::Pause;
+use std::time::{Duration, Instant};
+
+/// Input that has arrived and has yet to be answered, in the connection's buffer or in its socket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backlog {
+    /// The bytes in the socket, unless more have arrived. None if more have been read than that.
+    unread: Option<usize>,
+    last_arrival: Instant,
+    /// For how long after that the client was seen to be connected.
+    silence: Duration,
+}
+
+impl Backlog {
+    pub(super) fn new(unread: usize, now: Instant) -> Self {
+        Self { unread: Some(unread), last_arrival: now, silence: Duration::ZERO }
+    }
+
+    /// Whether the socket is known to hold a part of it.
+    pub(super) fn is_in_socket(self) -> bool {
+        self.unread.is_some_and(|unread| unread > 0)
+    }
+
+    pub(super) fn record_read(&mut self, bytes: usize) {
+        self.unread = self.unread.and_then(|unread| unread.checked_sub(bytes));
+    }
+
+    /// Learns from the state of the socket. If the client has hung up, returns how long it had waited before.
+    pub(super) fn inspect(
+        &mut self,
+        has_hung_up: bool,
+        unread: usize,
+        now: Instant,
+    ) -> Option<Pause> {
+        // There may be fewer than expected, because TLS takes more bytes from the socket than it yields.
+        if self.unread.is_none_or(|expected| unread > expected) {
+            *self = Self::new(unread, now);
+        } else if !has_hung_up {
+            self.silence = now - self.last_arrival;
+        }
+        self.unread = Some(unread);
+        has_hung_up.then_some(Pause { length: self.silence, has_hung_up })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The wait of a client that has sent 1,000 bytes. Each step is the time in ms, the bytes that have been read since
+    /// the last one, and those in the socket. The client has hung up before the last step.
+    fn wait_ms(steps: &[[usize; 3]]) -> u128 {
+        let start = Instant::now();
+        let mut backlog = Backlog::new(1000, start);
+        let mut pause = None;
+        for (number, &[ms, read, unread]) in steps.iter().enumerate() {
+            assert!(pause.is_none(), "the client is still connected");
+            backlog.record_read(read);
+            let now = start + Duration::from_millis(ms as u64);
+            pause = backlog.inspect(number + 1 == steps.len(), unread, now);
+        }
+        pause.unwrap().length.as_millis()
+    }
+
+    #[test]
+    fn the_wait_of_a_silent_client_spans_batches_and_reads() {
+        assert_eq!(wait_ms(&[[30, 0, 1000], [60, 400, 600], [90, 0, 600]]), 60);
+    }
+
+    #[test]
+    fn a_hang_up_that_is_noticed_late_is_no_wait() {
+        assert_eq!(wait_ms(&[[500, 0, 1000]]), 0);
+    }
+
+    #[test]
+    fn a_client_that_goes_on_sending_has_not_waited() {
+        assert_eq!(wait_ms(&[[60, 0, 1000], [90, 400, 1000]]), 0, "it was blocked");
+        assert_eq!(wait_ms(&[[60, 1200, 0], [120, 50, 0], [130, 0, 0]]), 0, "it is slow");
+    }
+}
