@@ -182,7 +182,7 @@ impl ExecuteCalls {
             }
         }
         if matches!(self.turn, Turn::InUse(_))
-            && self.open.iter().all(|call| call.target.only_reads)
+            && !self.open.iter().any(|call| call.holds_turn(worker))
         {
             self.turn = Turn::None;
             // Writes that were postponed again have found the turn in use, and have to queue for another.
@@ -330,6 +330,14 @@ impl ExecuteCall {
             replies.execute(&request, tag, shared);
         }
         Flight::Local(replies.finish())
+    }
+
+    /// Whether the next batch has to wait for this call before it sends its postponed writes again. If this node has
+    /// executed it and has room for more copies, that would leave the link to the replica idle for a round trip.
+    #[cold]
+    fn holds_turn(&self, worker: &Worker) -> bool {
+        let is_executed = matches!(self.flight, Flight::Local(_));
+        !self.target.only_reads && (!is_executed || worker.copy_memory().is_full())
     }
 
     /// Whether the call can go on. If not, `waker` is woken when it may.

@@ -2,8 +2,8 @@
 //! because a short `append` makes the primary send the whole value to each replica.
 //!
 //! So a primary whose copies back up postpones the writes that would add large ones. Their callers
-//! send them again in turn, one call for each thread, and with room for the value. Those may use a
-//! reserve, so that newer writes cannot starve them.
+//! send them again in turn, and with room for the value. Those may use a reserve, so that newer writes
+//! cannot starve them.
 
 use ringcached_connections::BUDGET_STEP_BYTES;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// Copies of at most this many bytes are neither counted nor postponed. The memory for their requests
 /// and the limit of each link bound them.
-const SMALL_COPY_BYTES_MAX: usize = BUDGET_STEP_BYTES;
+pub(super) const SMALL_COPY_BYTES_MAX: usize = BUDGET_STEP_BYTES;
 
 /// Bytes of copies in flight from which they have backed up. That keeps a thread's links busy.
 const BACKLOG_BYTES: usize = 4 << 20;
@@ -50,15 +50,20 @@ impl CopyMemory {
         self.bytes.load(Relaxed) >= BACKLOG_BYTES
     }
 
+    /// Whether even a write that has waited for its turn would be postponed.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes.load(Relaxed) >= BACKLOG_BYTES + RESERVE_BYTES
+    }
+
     /// Whether a value of this length may be copied now, for a caller with this much room.
     #[must_use]
     pub fn admits(&self, value_len: usize, room_bytes: usize) -> bool {
-        let reserve = if room_bytes > SMALL_COPY_BYTES_MAX { RESERVE_BYTES } else { 0 };
-        value_len <= SMALL_COPY_BYTES_MAX || self.bytes.load(Relaxed) < BACKLOG_BYTES + reserve
+        let has_waited = room_bytes > SMALL_COPY_BYTES_MAX;
+        value_len <= SMALL_COPY_BYTES_MAX || !self.is_backed_up() || has_waited && !self.is_full()
     }
 
-    /// Waits until the postponed writes of this thread's earlier batches have been sent again and
-    /// answered.
+    /// Waits until the postponed writes of this thread's earlier batches have been sent again.
     pub fn take_turn(&self) -> impl Future<Output = CopyTurn> + use<> {
         Arc::clone(&self.turn).lock_owned()
     }

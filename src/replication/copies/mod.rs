@@ -12,7 +12,7 @@ pub(crate) mod wait;
 
 use crate::copies::batch::{CopiedWrite, CopyBatch, CopyCall, CopyContent};
 use crate::copies::journal_wait::JournalWait;
-use crate::copies::memory::{CopyMemory, CountedCopies};
+use crate::copies::memory::{CopyMemory, CountedCopies, SMALL_COPY_BYTES_MAX};
 use crate::copies::readers::Readers;
 use crate::copies::sender::CopySender;
 use crate::copies::wait::{PendingWait, SentCopies, WaitOutcome, WriteWait};
@@ -47,6 +47,21 @@ pub(crate) struct WrittenItem<'a> {
     pub(crate) receipts: &'a [EncodedReceipt],
     /// Which owners are meant to keep it.
     pub(crate) copies: Copies,
+    /// Whether the request is the cleanup after a write that has failed.
+    pub(crate) is_cleanup: bool,
+}
+
+impl WrittenItem<'_> {
+    /// Whether it is enough for the other owners to drop their older values.
+    ///
+    /// A cleanup that spares an item has to make sure of no more than that, and the item's own write takes the value to
+    /// them. If a large one were sent again, each write that times out behind the copies of a hot key would add
+    /// another, and the queue would never drain. A small one is sent, because it may be a lock whose copy was lost.
+    #[inline]
+    fn needs_no_value(&self) -> bool {
+        self.is_cleanup
+            && self.item.whole().is_some_and(|item| item.value_len() > SMALL_COPY_BYTES_MAX)
+    }
 }
 
 impl Replicator {
@@ -90,7 +105,11 @@ impl Replicator {
             if node == self.me {
                 continue;
             }
-            let content = CopyContent::for_owner(node, self.me, copies, view, hash);
+            let content = if written.needs_no_value() {
+                CopyContent::Withheld
+            } else {
+                CopyContent::for_owner(node, self.me, copies, view, hash)
+            };
             if item.whole().is_none() && content == CopyContent::Whole {
                 self.repairs.stale.defer(node, view.slot(hash), Deferral::Withheld);
             }

@@ -1,5 +1,6 @@
 //! Follows a write from its executor to the link of the key's other owner.
 
+use crate::copies::memory::SMALL_COPY_BYTES_MAX;
 use crate::copies::wait::{Confirmation, SentCopies};
 use crate::testing::{START_MS, parts_of, tick};
 use crate::worker::replies::ReplyBuilder;
@@ -8,10 +9,13 @@ use crate::{
     give_up_invalidations,
 };
 use ringcached_links::{CALL_MS, Link};
-use ringcached_protocol::item::{Expiry, Key, Op, StoreMode, StoreOp};
+use ringcached_protocol::item::{Delete, Expiry, Key, Op, Request, StoreMode, StoreOp, Wanted};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_ring::NodeId;
-use ringcached_wire::{Ack, FRAME_PREFIX_BYTES, Message, MirrorRequest, PathProbe, Reply, Role};
+use ringcached_wire::{
+    Ack, FRAME_PREFIX_BYTES, Message, MirrorRequest, PathProbe, Reply, Role, WriteAttempt, WriteId,
+    WriteTag,
+};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -33,6 +37,17 @@ impl Scene {
         let link = Arc::new(Link::detached(REPLICA, 1, 16 << 20, || {}));
         parts.peers.linked(&link);
         Self { worker: Worker::new(&parts, 0), parts, link }
+    }
+
+    /// Gives this node its lease, and returns a key whose primary it is.
+    fn become_primary(&self) -> String {
+        let now = self.parts.clock.now();
+        tick(&self.parts, now);
+        self.parts.authority.leases().set(REPLICA, now.after_ms(60_000));
+        let router = self.worker.router();
+        let hash = |key: &String| router.hashed(Key::new(key.as_bytes()).unwrap()).hash;
+        let mut keys = (0..1000).map(|number| format!("k{number}"));
+        keys.find(|key| router.primary(hash(key)) == Primary::Me).unwrap()
     }
 
     /// Executes a request in a batch of its own.
@@ -159,12 +174,8 @@ fn appends_to_a_large_value_are_postponed_while_its_copies_back_up() {
     const LEN: usize = 1_000_000;
     let scene = Scene::new();
     let now = scene.parts.clock.now();
-    tick(&scene.parts, now);
-    scene.parts.authority.leases().set(REPLICA, now.after_ms(60_000));
     let router = scene.worker.router();
-    let hash = |key: &String| router.hashed(Key::new(key.as_bytes()).unwrap()).hash;
-    let mut keys = (0..1000).map(|number| format!("k{number}"));
-    let key = keys.find(|key| router.primary(hash(key)) == Primary::Me).unwrap();
+    let key = scene.become_primary();
     scene.execute(format!("set {key} 0 0 {LEN}\r\n{}\r\n", "x".repeat(LEN)).as_bytes());
     let text = format!("append {key} 0 0 0\r\n\r\n");
     let command = ItemRequest::parse(Protocol::Text, text.as_bytes(), router.seed()).unwrap();
@@ -304,4 +315,29 @@ fn a_barrier_waits_for_the_copies_of_earlier_batches_and_for_no_other_call() {
     scene.execute(SET);
     scene.reply(&Message::Ack(Ack { call, accepted: true }));
     assert!(barrier.is_over());
+}
+
+#[test]
+fn a_late_removal_does_not_send_a_large_item_again() {
+    for (len, is_sent) in [(SMALL_COPY_BYTES_MAX, true), (SMALL_COPY_BYTES_MAX + 1, false)] {
+        let scene = Scene::new();
+        let key = scene.become_primary();
+        drop(scene.execute(format!("set {key} 0 0 {len}\r\n{}\r\n", "v".repeat(len)).as_bytes()));
+        drop(scene.link.take_outgoing());
+
+        let _batch = scene.worker.begin_batch();
+        let key = scene.worker.router().hashed(Key::new(key.as_bytes()).unwrap());
+        let request = Request { key, op: Op::Delete(Delete::default()), wanted: Wanted::NOTHING };
+        let attempt = WriteAttempt::Removal { created_before_ms: START_MS - 1000 };
+        let mut replies = ReplyBuilder::new(&scene.worker, Role::Primary, 0, None);
+        replies.execute(&request, Some(WriteTag { id: WriteId(7), attempt }), None);
+        assert!(!replies.finish().is_over(Waker::noop()), "the replica has to drop older values");
+
+        let frame = scene.link.take_outgoing();
+        let Ok(Message::Replicate(copies)) = Message::decode(&frame[FRAME_PREFIX_BYTES..]) else {
+            panic!("no copy was sent");
+        };
+        assert_eq!(copies.items[0].body.is_some(), is_sent, "{len}");
+        assert!(scene.parts.store.peek(key, scene.worker.now(), |_| ()).is_some(), "it is spared");
+    }
 }

@@ -508,7 +508,9 @@ impl<'a> Executor<'a> {
                     let write = CopiedWrite { key: key.hash, makes_version, queued };
                     let copies = worker.copies_of(key.key, item);
                     let item = exporter.export(worker.store.replica().slot(key.hash), item);
-                    let written = WrittenItem { key: key.key, item, write, receipts, copies };
+                    let is_cleanup = tag.is_some_and(|tag| tag.attempt.is_cleanup());
+                    let written =
+                        WrittenItem { key: key.key, item, write, receipts, copies, is_cleanup };
                     self.replicate(placed, &written);
                 }
             }
