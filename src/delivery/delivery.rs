@@ -26,10 +26,6 @@ const READ_FAILURES_MAX: u8 = 2;
 /// A batch that is overdue gets this part of the usual time: enough for any request that can succeed.
 const OVERDUE_PARTS: u64 = 8;
 
-/// Replies keep restarting the deadline of a batch's [rewrites](crate::rewrites) for this many times its length. With a
-/// proxy's default, that is as long as a write may wait for memory.
-const RESTARTS_MAX: u64 = 12;
-
 /// The pause before a request goes to a node again that has deferred it.
 const DEFERRED_MS: u64 = 2;
 
@@ -47,7 +43,6 @@ pub struct Delivery<S = ()> {
     deadline: Deadline,
     purpose: BatchPurpose,
     pace: BatchPace,
-    timeout_ms: u64,
     /// None unless some requests wait for others of the batch.
     rewrites: Option<Box<RewriteWindow>>,
     /// Whether the client has timed out, so that it won't release a lock that it gets.
@@ -157,7 +152,7 @@ impl<S> Delivery<S> {
         let deadline = Deadline::new(now, timeout_ms.div_ceil(parts));
         // A proxy has its own window, and an overdue batch has no time for one.
         let rewrites = if purpose == BatchPurpose::Client && pace == BatchPace::Usual {
-            RewriteWindow::new(&requests, now.after_ms(timeout_ms / 2))
+            RewriteWindow::new(&requests, timeout_ms, now)
         } else {
             None
         };
@@ -168,7 +163,6 @@ impl<S> Delivery<S> {
             deadline,
             purpose,
             pace,
-            timeout_ms,
             rewrites,
             has_given_up: false,
         }
@@ -604,7 +598,7 @@ impl<S> Delivery<S> {
         self.has_given_up |= has_given_up;
         // Nobody is left to slow down, and the client may soon write the same keys through another connection.
         if let Some(window) = &mut self.rewrites {
-            window.set_end(now);
+            window.end(now);
             self.deadline.check_by(now);
         }
         for number in 0..self.requests.len() {
@@ -664,10 +658,8 @@ impl<S> Delivery<S> {
         self.requests.set_answer(number, answer);
         self.unanswered -= 1;
         if let Some(window) = &mut self.rewrites
-            && window.record(&self.requests, number)
-            && now < window.ends_at().min(self.accepted.after_ms(RESTARTS_MAX * self.timeout_ms))
+            && window.record(&self.requests, number, now)
         {
-            window.set_end(now.after_ms(self.timeout_ms / 2));
             self.deadline.restart(now);
         }
         if !matches!(answer, RequestAnswer::Done(..)) || self.has_given_up {

@@ -21,6 +21,10 @@ const WINDOW_MAX: usize = 16;
 /// A full window of such values is a megabyte.
 const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 
+/// Replies keep restarting the deadline for this many times its length. With a proxy's default, that is as long as a
+/// write may wait for memory.
+const RESTARTS_MAX: u64 = 12;
+
 /// The rewrites of one batch.
 #[derive(Debug)]
 pub(crate) struct RewriteWindow {
@@ -30,20 +34,36 @@ pub(crate) struct RewriteWindow {
     size: usize,
     /// From this time on, nothing is held back. The window may be full of requests for a frozen node.
     ends_at: Timestamp,
+    /// How much longer each reply keeps it open, and the time after which none does.
+    extension_ms: u64,
+    limit: Timestamp,
 }
 
 impl RewriteWindow {
-    /// Returns none if all requests can be sent at once.
+    /// Returns none if all requests can be sent at once. `timeout_ms` is that of the batch.
     #[inline]
-    pub(crate) fn new<S>(requests: &RequestSet<S>, ends_at: Timestamp) -> Option<Box<Self>> {
+    pub(crate) fn new<S>(
+        requests: &RequestSet<S>,
+        timeout_ms: u64,
+        now: Timestamp,
+    ) -> Option<Box<Self>> {
         if requests.len() <= WINDOW_MIN {
             return None;
         }
         let is_open =
             |&number: &usize| is_rewrite(requests, number) && !requests.is_answered(number);
         let waiting: VecDeque<_> = (0..requests.len()).filter(is_open).skip(WINDOW_MIN).collect();
-        (!waiting.is_empty())
-            .then(|| Box::new(Self { waiting, in_flight: WINDOW_MIN, size: WINDOW_MIN, ends_at }))
+        let extension_ms = timeout_ms / 2;
+        (!waiting.is_empty()).then(|| {
+            Box::new(Self {
+                waiting,
+                in_flight: WINDOW_MIN,
+                size: WINDOW_MIN,
+                ends_at: now.after_ms(extension_ms),
+                extension_ms,
+                limit: now.after_ms(RESTARTS_MAX * timeout_ms),
+            })
+        })
     }
 
     /// Whether a request has to wait.
@@ -59,8 +79,9 @@ impl RewriteWindow {
         self.ends_at
     }
 
-    pub(crate) fn set_end(&mut self, at: Timestamp) {
-        self.ends_at = at;
+    /// Holds nothing back any more.
+    pub(crate) fn end(&mut self, now: Timestamp) {
+        self.ends_at = now;
     }
 
     /// The next request that may be sent now.
@@ -71,8 +92,13 @@ impl RewriteWindow {
         Some(number)
     }
 
-    /// Learns from the answer to a request. Returns whether a rewrite has been executed.
-    pub(crate) fn record<S>(&mut self, requests: &RequestSet<S>, number: usize) -> bool {
+    /// Learns from the answer to a request. Returns whether the deadline of the batch starts again.
+    pub(crate) fn record<S>(
+        &mut self,
+        requests: &RequestSet<S>,
+        number: usize,
+        now: Timestamp,
+    ) -> bool {
         if !is_rewrite(requests, number) || self.holds(number) {
             return false;
         }
@@ -84,7 +110,11 @@ impl RewriteWindow {
         };
         let is_small = value_len <= SMALL_VALUE_BYTES_MAX;
         self.size = if is_small { WINDOW_MAX.min(self.size + 1) } else { WINDOW_MIN };
-        true
+        let is_in_time = now < self.ends_at.min(self.limit);
+        if is_in_time {
+            self.ends_at = now.after_ms(self.extension_ms);
+        }
+        is_in_time
     }
 }
 
