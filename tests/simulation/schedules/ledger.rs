@@ -249,10 +249,21 @@ impl Ledger {
         // A write on a side without an owner in service misses after the heal.
         let owners = owners_in(&self.common_view, &entry.key, world);
         let holders: Vec<usize> = owners.iter().copied().filter(has_it).collect();
-        // If one side has begun it and another has finished it, both have written the key.
+        // If one side has begun it and another has finished it, both have written the key. The second has either
+        // executed it again, or has found the receipt that the primary's copy brought along before the cut.
         let versions: BTreeSet<_> =
             holders.iter().map(|&node| version_at(world, node, &entry.key)).collect();
-        let is_written_twice = side.is_some() && versions.len() > 1;
+        let view = &self.common_view;
+        let primary = view.read_table().owners(view.hash(entry.key.as_bytes())).iter().next();
+        let is_cut_off_primary = |&node: &usize| {
+            primary.is_some_and(|primary| view.node(primary) == id(node))
+                && side.as_ref().is_some_and(|side| {
+                    side.iter().all(|&other| world.is_cut(node, other))
+                        && holders.iter().any(|holder| side.contains(holder))
+                })
+        };
+        let is_written_twice =
+            side.is_some() && versions.len() > 1 || holders.iter().any(is_cut_off_primary);
         entry.may_miss = world.conditions.is_full() || holders.is_empty() || is_written_twice;
         world.trace(&format!("{} of {owners:?} has changed on {side:?}", entry.key));
         entry.is_changed = true;
