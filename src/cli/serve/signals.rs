@@ -16,9 +16,10 @@ fn log_outcome(outcome: Option<DrainOutcome>, grace: Duration, keeps_memory: boo
     match outcome {
         Some(DrainOutcome::HandedOver) => info!("drain complete: other nodes own the keys"),
         Some(DrainOutcome::Covered) => info!(
-            "the other nodes have all replicated items. Start this node again within {} s, or its \
+            "the other nodes have all replicated items. Start this node again within {} s{}, or its \
              keys get new owners",
-            grace.as_secs()
+            grace.as_secs(),
+            if keeps_memory { ", not counting the time for its warm file" } else { "" }
         ),
         Some(DrainOutcome::Empty) => info!("there is no data to hand over"),
         Some(DrainOutcome::Alone) if keeps_memory => info!(

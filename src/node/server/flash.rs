@@ -80,7 +80,7 @@ impl OpenFlash {
     pub(crate) fn close(mut self) -> u64 {
         if !self.threads.stop() {
             warn!(
-                "the last values could not be written to the flash file, so their items will miss here"
+                "the last values could not be written to the flash file, so only their other owners have them"
             );
         }
         self.seal

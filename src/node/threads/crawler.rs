@@ -86,7 +86,13 @@ impl Crawler {
         self.report_evictions(now);
         if !self.has_logged_eviction && self.parts.store.stats().evicted > 0 {
             self.has_logged_eviction = true;
-            info!("memory is full: the least used items will be evicted from now on");
+            if self.parts.store.flash().is_some() {
+                info!(
+                    "items are being evicted: memory or the flash file is full, or no owner can read their values"
+                );
+            } else {
+                info!("memory is full: the least used items will be evicted from now on");
+            }
         }
         sample_counters(&self.statistics);
         if self.rounds == 0 {
