@@ -57,6 +57,8 @@ pub struct NodeInfo {
     pub restart_s: u16,
     /// Whether it has items of slots that it has lost without a hand-over, and has yet to pass on.
     pub has_leftovers: bool,
+    /// Whether its disk can't return all its values, so that the other owners may have the only copies.
+    pub lacks_values: bool,
     /// The flush floor: items up to this version were flushed.
     pub flush_floor: Version,
     /// The release that the node runs.
@@ -121,6 +123,7 @@ impl NodeInfo {
             keeps_items: false,
             restart_s: 0,
             has_leftovers: false,
+            lacks_values: false,
             flush_floor: Version::ZERO,
             build: Box::default(),
             fitness: Fitness::Fit,

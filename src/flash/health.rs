@@ -1,4 +1,4 @@
-//! Remembers what has gone wrong with a disk, for operators. No decision depends on it.
+//! Remembers what has gone wrong with a disk.
 
 use crate::TICKS_PER_S;
 use std::collections::BTreeMap;
@@ -6,6 +6,9 @@ use std::{fmt, io};
 
 /// A fault is reported for this long, so that an operator or a scrape sees even a single one.
 const REPORTED_TICKS: u64 = 60 * TICKS_PER_S;
+
+/// The time without a fault after which a disk is tried again.
+const RECOVERY_TICKS: u64 = 5 * TICKS_PER_S;
 
 /// What a disk can do wrong, from the least to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +76,11 @@ pub(crate) struct DiskHealth(BTreeMap<DiskFault, (u64, Option<String>)>);
 impl DiskHealth {
     pub(crate) fn record(&mut self, fault: DiskFault, error: Option<&io::Error>, tick: u64) {
         self.0.insert(fault, (tick, error.map(io::Error::to_string)));
+    }
+
+    /// A file that was removed can still be read.
+    pub(crate) fn has_recovered(&self, tick: u64) -> bool {
+        self.0.range(..DiskFault::Vanished).all(|(_, (seen, _))| tick >= seen + RECOVERY_TICKS)
     }
 
     /// A disk that has hung and answers again counts as slow.

@@ -45,9 +45,6 @@ pub const TICKS_PER_S: u64 = 10;
 /// Each value follows its checksum.
 const CHECKSUM_BYTES: usize = 8;
 
-/// A page is not checked for corrupt values more often than this.
-const CHECK_PAUSE_TICKS: u64 = 10 * TICKS_PER_S;
-
 /// The log, with the values that are on their way to the disk and the reads that wait for it.
 #[derive(Debug)]
 pub struct Flash {
@@ -62,6 +59,8 @@ pub struct Flash {
     /// The values that the disk has lost, until they are taken.
     lost: Mutex<Vec<PageValue>>,
     lost_count: AtomicU64,
+    /// How many of those have been replaced, or given up.
+    refilled_count: AtomicU64,
     health: Mutex<DiskHealth>,
     ticks: AtomicU64,
 }
@@ -129,6 +128,8 @@ pub struct FlashStats {
     pub pages_reclaimed: u64,
     /// Values that the disk has lost, or had no time for.
     pub lost: u64,
+    /// See [`Flash::awaits_refill`].
+    pub awaits_refill: bool,
     /// Values that were appended.
     pub appended: u64,
     /// Values that were turned away, because too many were waiting for the disk.
@@ -168,6 +169,7 @@ impl Flash {
             reads: ReadQueue::default(),
             lost: Mutex::default(),
             lost_count: AtomicU64::new(0),
+            refilled_count: AtomicU64::new(0),
             health: Mutex::default(),
             ticks: AtomicU64::new(0),
         }
@@ -269,6 +271,18 @@ impl Flash {
     #[must_use]
     pub fn losses(&self) -> u64 {
         self.lost_count.load(Ordering::Relaxed)
+    }
+
+    /// Records that nothing is left to do about this many [losses](Self::losses), from the first on.
+    pub fn mark_refilled(&self, losses: u64) {
+        self.refilled_count.store(losses, Ordering::Relaxed);
+    }
+
+    /// Whether values have been lost and not refilled, or pages are suspected of having lost some.
+    #[must_use]
+    pub fn awaits_refill(&self) -> bool {
+        self.losses() != self.refilled_count.load(Ordering::Relaxed)
+            || self.pages.locked().has_unchecked()
     }
 
     /// Lets the log reuse the space of a value.
@@ -395,9 +409,7 @@ impl Flash {
                 Err(FlashReadError::Failed)
             } else {
                 self.report(DiskFault::Corrupt, None);
-                let tick = self.ticks();
-                let since_tick = tick.saturating_sub(CHECK_PAUSE_TICKS);
-                self.pages.locked().suspect(extent.position, since_tick, tick);
+                self.pages.locked().suspect(extent.position);
                 self.mark_lost(extent);
                 Err(FlashReadError::Corrupt)
             };
@@ -483,11 +495,29 @@ impl Flash {
         self.health.locked().trouble(self.ticks(), is_hung)
     }
 
+    /// Whether the disk has done nothing wrong for a few seconds, so that a read that has failed is worth another attempt.
+    #[must_use]
+    pub fn has_recovered(&self) -> bool {
+        self.health.locked().has_recovered(self.ticks())
+    }
+
+    /// Whether other nodes must not rely on the values in this log: some are lost, or the disk has lately failed or hangs.
+    #[must_use]
+    pub fn is_unreliable(&self) -> bool {
+        let fault = self.trouble().map(|trouble| trouble.fault);
+        matches!(fault, Some(DiskFault::Failing | DiskFault::Full | DiskFault::Hung))
+            || self.awaits_refill()
+    }
+
     /// Statistics of the log.
     #[must_use]
     pub fn stats(&self) -> FlashStats {
-        let mut stats =
-            FlashStats { lost: self.losses(), trouble: self.trouble(), ..FlashStats::default() };
+        let mut stats = FlashStats {
+            lost: self.losses(),
+            awaits_refill: self.awaits_refill(),
+            trouble: self.trouble(),
+            ..FlashStats::default()
+        };
         self.pages.locked().add_to(&mut stats);
         self.writes.add_to(&mut stats);
         self.reads.add_to(&mut stats);

@@ -13,7 +13,7 @@
 
 use crate::disk::BLOCK_BYTES;
 use crate::{Extent, FlashStats};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::ops::Range;
 
@@ -136,7 +136,9 @@ pub(crate) struct PageTable {
     budget_bytes: i64,
     /// The pages for which a job has been handed out, other than a check.
     being_freed: usize,
-    unchecked: Vec<usize>,
+    /// The first positions of the pages whose checks are due, and of those whose checks are under way.
+    unchecked: BTreeSet<u64>,
+    being_checked: Vec<u64>,
     /// The values of pages that had to be reused before anyone had looked at them.
     overwritten: Vec<PageValue>,
     opened: u64,
@@ -161,7 +163,6 @@ struct Page {
     expires_ms: u64,
     /// Its number among all pages that were ever opened.
     serial: u64,
-    checked_at_tick: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -337,19 +338,13 @@ impl PageTable {
         }
     }
 
-    /// Has the pages around a corrupt value checked, unless they have been since this tick. Damage is rarely limited to
-    /// one value, and each check that finds more leads to the next.
-    pub(crate) fn suspect(&mut self, position: u64, since_tick: u64, tick: u64) {
+    /// Has the pages around a corrupt value checked. Damage is rarely limited to one value, and each check that finds
+    /// more leads to the next. That ends, because a value is only found to be corrupt once.
+    pub(crate) fn suspect(&mut self, position: u64) {
         let Some(offset) = self.offset_of(position) else { return };
         let place = (offset / self.page_bytes) as usize;
-        for place in place.saturating_sub(1)..=place + 1 {
-            if let Some(Some(page)) = self.pages.get_mut(place)
-                && page.checked_at_tick.is_none_or(|at| at < since_tick)
-            {
-                page.checked_at_tick = Some(tick);
-                self.unchecked.push(place);
-            }
-        }
+        let around = self.pages.iter().take(place + 2).skip(place.saturating_sub(1));
+        self.unchecked.extend(around.flatten().map(|page| page.start));
     }
 
     fn closed_pages(&self) -> impl Iterator<Item = &Page> + Clone {
@@ -371,9 +366,12 @@ impl PageTable {
             self.page_at(start)?.state = PageState::BeingFreed;
             self.being_freed += 1;
             (start, task)
+        } else if has_time {
+            let start = self.unchecked.pop_first()?;
+            self.being_checked.push(start);
+            (start, PageTask::Check)
         } else {
-            let place = self.unchecked.pop_if(|_| has_time)?;
-            (self.pages[place].as_ref()?.start, PageTask::Check)
+            return None;
         };
         Some(PageJob { page, task, values: self.values_on(page, 0, usize::MAX) })
     }
@@ -407,7 +405,7 @@ impl PageTable {
     /// Frees the page of a job, unless values are left on it.
     pub(crate) fn end_job(&mut self, start: u64, task: PageTask) {
         if task == PageTask::Check {
-            return;
+            return self.being_checked.retain(|&other| other != start);
         }
         let Some(page) = self.page_at(start) else { return };
         if page.live_bytes > 0 && task == PageTask::Compact {
@@ -442,10 +440,19 @@ impl PageTable {
         live.take(count).map(value).collect()
     }
 
-    /// The head of each stream, and then the first position of each page in the order of the file.
+    /// Whether any page has a check that is not over.
+    pub(crate) fn has_unchecked(&self) -> bool {
+        !self.unchecked.is_empty() || !self.being_checked.is_empty()
+    }
+
+    /// The head of each stream, and then the first position of each page in the order of the file. Its lowest bit is
+    /// set if the page still has to be checked.
     pub(crate) fn save(&self) -> impl Iterator<Item = u64> {
-        let starts =
-            self.pages.iter().map(|page| page.as_ref().map_or(u64::MAX, |page| page.start));
+        let word = |&Page { start, .. }: &Page| {
+            start
+                | u64::from(self.unchecked.contains(&start) || self.being_checked.contains(&start))
+        };
+        let starts = self.pages.iter().map(move |page| page.as_ref().map_or(u64::MAX, word));
         self.heads.0.into_iter().chain(starts)
     }
 
@@ -462,7 +469,8 @@ impl PageTable {
             return None;
         }
         table.heads = StreamHeads(heads.map(|head| head.next_multiple_of(self.page_bytes)));
-        for (place, &start) in starts.iter().enumerate().filter(|&(_, &start)| start != u64::MAX) {
+        for (place, &word) in starts.iter().enumerate().filter(|&(_, &word)| word != u64::MAX) {
+            let start = word & !1;
             if !start.is_multiple_of(self.page_bytes)
                 || !table.heads.follow(Extent { position: start, len: 0 })
                 || table.places.contains_key(&start)
@@ -470,6 +478,7 @@ impl PageTable {
                 return None;
             }
             table.open_page(place, start, PageState::Full);
+            table.unchecked.extend((word != start).then_some(start));
         }
         table.free.retain(|&place| table.pages[place].is_none());
         Some(table)

@@ -173,6 +173,38 @@ fn a_value_with_a_flipped_bit_is_lost_and_has_its_page_checked() {
 }
 
 #[test]
+fn a_check_that_is_not_over_is_made_by_the_next_process() {
+    let rig = Rig::new();
+    let extent = rig.store(7, 3000);
+    rig.disk.flip_bits(|| Some(0));
+    assert_eq!(rig.read(extent), Err(FlashReadError::Corrupt));
+    let job = rig.flash.next_job(0, true).unwrap();
+    let next_process = || {
+        let next = Flash::new(CAPACITY, QUEUE_BYTES, 2);
+        assert!(next.resume(&rig.flash.save()));
+        (next.awaits_refill(), next.next_job(0, true).map(|job| job.task))
+    };
+    assert_eq!(next_process(), (true, Some(PageTask::Check)));
+    rig.flash.end_job(job.page, job.task);
+    assert_eq!(next_process(), (false, None));
+}
+
+#[test]
+fn a_page_is_checked_again_if_its_damage_spreads() {
+    let rig = Rig::new();
+    for seed in [7, 8] {
+        let extent = rig.store(seed, 3000);
+        rig.disk.flip_bits(|| Some(extent.position as usize % BLOCK_BYTES * 8));
+        assert_eq!(rig.read(extent), Err(FlashReadError::Corrupt));
+        let job = rig.flash.next_job(0, true).unwrap();
+        rig.flash.mark_refilled(rig.flash.losses());
+        assert!(rig.flash.awaits_refill(), "the check may find more");
+        rig.flash.end_job(job.page, job.task);
+        assert!(!rig.flash.awaits_refill());
+    }
+}
+
+#[test]
 fn what_another_log_has_left_in_the_file_does_not_pass() {
     let rig = Rig::new();
     rig.store(1, 3000);

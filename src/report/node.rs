@@ -214,6 +214,8 @@ pub struct FlashReport {
     pub written_bytes_per_day: f64,
     /// The worst that the disk has done in the last minute, as a phrase. Null if it works.
     pub fault: Option<String>,
+    /// Whether the disk has lost values that the node has yet to fetch from their other owners.
+    pub awaits_refill: bool,
 }
 
 /// Requests of clients in the last seconds.

@@ -52,6 +52,7 @@ struct EncodedNodeInfo<'a> {
     keeps_items: bool,
     restart_s: u16,
     has_leftovers: bool,
+    lacks_values: bool,
     flush_floor: u64,
     build: &'a str,
     fitness: Fitness,
@@ -121,6 +122,7 @@ impl<'a> From<&'a NodeInfo> for EncodedNodeInfo<'a> {
             keeps_items: info.keeps_items,
             restart_s: info.restart_s,
             has_leftovers: info.has_leftovers,
+            lacks_values: info.lacks_values,
             flush_floor: info.flush_floor.0,
             build: &info.build,
             fitness: info.fitness,
@@ -150,6 +152,7 @@ impl From<EncodedNodeInfo<'_>> for NodeInfo {
             keeps_items: encoded.keeps_items,
             restart_s: encoded.restart_s,
             has_leftovers: encoded.has_leftovers,
+            lacks_values: encoded.lacks_values,
             flush_floor: Version(encoded.flush_floor),
             build: encoded.build.into(),
             fitness: encoded.fitness,
@@ -184,6 +187,7 @@ mod tests {
             keeps_items: true,
             restart_s: 40,
             has_leftovers: false,
+            lacks_values: true,
             flush_floor: Version(9),
             build: "b".into(),
             fitness: Fitness::Withdrawn(Impairment::HungThread),
@@ -206,7 +210,7 @@ mod tests {
             &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 80],
             &[1, b'z', 2, 2, 4], // zone, weight, state, serves since
             &[1, 3, 1, 40, 0],   // warm, saved ring, keeps items, restart time, leftovers
-            &[9, 1, b'b'],       // floor, build
+            &[1, 9, 1, b'b'],    // lacks values, floor, build
             &[2, 1],             // fitness
             &[2, 5, 6],          // secrets
             &[8, 3, 1],          // configured settings
@@ -236,6 +240,7 @@ mod tests {
             keeps_items: true,
             restart_s: u16::MAX,
             has_leftovers: true,
+            lacks_values: true,
             flush_floor: Version(u64::MAX),
             build: "b".repeat(NODE_NAME_BYTES_MAX).into(),
             fitness: Fitness::Impaired(Impairment::BlockedLinks),

@@ -646,6 +646,7 @@ impl Controller {
         self.reconciler.advance_syncs(input, now, &mut self.out);
         self.reconciler.greet_lost_nodes(others.len(), now, &mut self.out);
         self.reconciler.announce_flush_floor(now, &mut self.out);
+        self.reconciler.announce_lacking_values(&mut self.out);
         self.floors.advance(&others, now, &mut self.out);
         self.configuration.raise_members_seen(others.len() + 1);
         self.reconciler.announce_configuration(self.secrets, &mut self.out);

@@ -15,7 +15,7 @@ use crate::knowledge::lifecycle::{Lifecycle, LifecycleInput};
 use crate::state::ControlState;
 use crate::timing::RESTART_TIME;
 use crate::wiring::ControlParts;
-use ringcached_cluster::{Liveness, Membership, NodeInfo, NodeState, RingPhase};
+use ringcached_cluster::{Liveness, Member, Membership, NodeInfo, NodeState, RingPhase};
 use ringcached_protocol::item::Timestamp;
 use ringcached_replication::{ReplicationParts, SharedView};
 use ringcached_ring::NodeId;
@@ -145,7 +145,15 @@ impl Leaver {
         let mut reader = self.view.reader();
         let is_gone =
             |node| !membership.live_others().contains(&node) || membership.has_shut_down(node);
-        let may_have_data = |node| stays(node, membership) || may_return && is_gone(node);
+        let lacks_values = |node| {
+            membership
+                .members()
+                .find(node)
+                .and_then(Member::current_info)
+                .is_some_and(|info| info.lacks_values)
+        };
+        let may_have_data =
+            |node| stays(node, membership) && !lacks_values(node) || may_return && is_gone(node);
         if reader.view().each_slot_has_another(known.me(), may_have_data) {
             return None;
         }

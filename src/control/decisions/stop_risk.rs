@@ -60,10 +60,12 @@ impl RiskAssessor {
         let overview = self.overviews.last();
         let stale: BTreeMap<NodeId, SlotSet> = self.repairs.stale.lacking();
         let answers = |node: NodeId, member: &Member| {
-            let stays =
-                |info: &NodeInfo| !matches!(info.state, NodeState::Leaving | NodeState::Stopping);
+            let keeps_values = |info: &NodeInfo| {
+                !matches!(info.state, NodeState::Leaving | NodeState::Stopping)
+                    && !info.lacks_values
+            };
             member.liveness == Liveness::Alive
-                && member.current_info().is_some_and(stays)
+                && member.current_info().is_some_and(keeps_values)
                 && self.peers.is_linked(node)
         };
         let members = overview.members.iter();

@@ -99,6 +99,20 @@ impl OwnState {
         self.gossip(out);
     }
 
+    /// Returns whether the info has changed.
+    pub(crate) fn gossip_lacking_values(
+        &mut self,
+        lacks_values: bool,
+        out: &mut EffectQueue,
+    ) -> bool {
+        let has_changed = lacks_values != self.info.lacks_values && !self.has_called();
+        if has_changed {
+            self.info.lacks_values = lacks_values;
+            self.gossip(out);
+        }
+        has_changed
+    }
+
     /// Puts a flush into the node info, so that nodes that were down learn of it. Returns whether the
     /// info has changed.
     pub(crate) fn gossip_flush_floor(&mut self, floor: Version, out: &mut EffectQueue) -> bool {

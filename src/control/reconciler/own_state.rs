@@ -113,6 +113,14 @@ impl Reconciler {
         }
     }
 
+    /// Tells the other nodes whether this one's disk is unreliable, so that they don't rely on its copies when they stop.
+    pub(crate) fn announce_lacking_values(&mut self, out: &mut EffectQueue) {
+        let lacks_values = self.store.flash().is_some_and(|flash| flash.log().is_unreliable());
+        if self.known.own_mut().gossip_lacking_values(lacks_values, out) {
+            self.publish_overview();
+        }
+    }
+
     /// Tells the other nodes of the latest flush.
     pub(crate) fn announce_flush_floor(&mut self, now: Timestamp, out: &mut EffectQueue) {
         let floor = self.store.flushes().flush_floor(now);

@@ -27,8 +27,6 @@ const PAUSE_MIN: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(super) struct LostValues {
     round: Option<RefillRound>,
-    /// The losses of the disk that a round has dealt with.
-    losses_refilled: u64,
     paused_until: Timestamp,
 }
 
@@ -46,11 +44,10 @@ struct RefillRound {
 impl LostValues {
     pub(super) fn step(&mut self, worker: &Worker, now: Timestamp, waker: &Waker) -> NextStep {
         let Some(flash) = worker.store().flash() else { return NextStep::WhenWoken };
-        let losses = flash.log().losses();
-        if self.round.is_none() && losses != self.losses_refilled && now >= self.paused_until {
+        if self.round.is_none() && flash.log().awaits_refill() && now >= self.paused_until {
             self.round = Some(RefillRound {
                 began: now,
-                losses: Some(losses),
+                losses: Some(flash.log().losses()),
                 walk: Some(FullWalk::default()),
                 found: Vec::new(),
                 loads: VecDeque::new(),
@@ -59,7 +56,9 @@ impl LostValues {
         let Some(round) = &mut self.round else { return NextStep::After(IDLE_CHECK_PERIOD) };
         round.step(worker, flash, now, waker).unwrap_or_else(|| {
             if let Some(RefillRound { began, losses, .. }) = self.round.take() {
-                self.losses_refilled = losses.unwrap_or(self.losses_refilled);
+                if let Some(losses) = losses {
+                    flash.log().mark_refilled(losses);
+                }
                 self.paused_until = now + now.since(began).max(PAUSE_MIN);
             }
             NextStep::After(IDLE_CHECK_PERIOD)

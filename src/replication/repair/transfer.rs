@@ -117,7 +117,7 @@ impl SlotTransfer {
             next_step = NextStep::AtOnce;
         }
         if let Some(flash) = self.worker.store().flash() {
-            self.repairs.stale.release_if(Deferral::Unreadable, || flash.log().trouble().is_none());
+            self.repairs.stale.release_if(Deferral::Unreadable, || flash.log().has_recovered());
         }
         if !self.repairs.transfers.is_paused() {
             next_step = next_step.min(self.lost_values.step(&self.worker, now, waker));

@@ -129,12 +129,17 @@ impl ClusterReport {
 
     fn disk_faults(&self) -> impl Iterator<Item = Problem> {
         self.reports().filter_map(|(name, report)| {
-            let FlashReport { path, fault, .. } = report.flash.as_ref()?;
-            let message = format!(
-                "{name} has trouble with its flash file {path}: {}. What it can't read comes from other \
-                 owners, if there are any: check the disk, and drain the node if that goes on",
-                fault.as_ref()?
-            );
+            let FlashReport { path, fault, awaits_refill, .. } = report.flash.as_ref()?;
+            let message = match fault {
+                Some(fault) => format!(
+                    "{name} has trouble with its flash file {path}: {fault}. What it can't read comes from other \
+                     owners, if there are any: check the disk, and drain the node if that goes on"
+                ),
+                None if *awaits_refill => format!(
+                    "{name} is fetching values that its flash file has lost: don't stop another node until that is done"
+                ),
+                None => return None,
+            };
             Some(Problem::warning(message).about(&[name]))
         })
     }

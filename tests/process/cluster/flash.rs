@@ -2,6 +2,8 @@
 
 use crate::support::cluster::{Cluster, wait_until_all_serve};
 use crate::support::folder::Folder;
+use crate::support::http::get;
+use crate::support::metrics;
 use crate::support::node::Node;
 use crate::support::program::{assert_prints, program};
 use crate::support::wait::{holds_in_time, wait_until};
@@ -97,7 +99,13 @@ fn a_node_that_restarts_warm_without_its_flash_file_is_refilled() {
     cluster.start_node(1);
     cluster[1].wait_for_log("values left out because the flash file");
     wait_until_all_serve(&cluster);
-    assert_eq!(hits(&cluster[1], KEYS, |_| 0), KEYS);
+    wait_until("the refill is over", || status(&cluster[0]).starts_with("HEALTHY"));
+    wait_until("the other node knows", || get(&cluster[0], "/safe-to-stop").body["safe"] == true);
+    let series = r#"ringcached_flash_values_total{event="refilled"}"#;
+    let refilled = metrics::value(&metrics::scrape(&cluster[1]), series);
+    assert!(refilled > Some(500.0), "{refilled:?}");
+    drop(cluster.remove(0));
+    assert_eq!(hits(&cluster[0], KEYS, |_| 0), KEYS);
 }
 
 #[test]

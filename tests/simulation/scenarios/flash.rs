@@ -164,7 +164,7 @@ fn a_sync_that_a_bad_disk_has_left_incomplete_is_repeated_when_the_disk_works() 
     world.start(1, true);
     advance(&mut world, 15_000);
     disk(&mut world, 0).bytes.fail(None);
-    advance(&mut world, 75_000);
+    advance(&mut world, 10_000);
     assert_all_hit(&mut world, 2);
 }
 
@@ -174,12 +174,39 @@ fn a_node_that_returns_with_lost_values_is_refilled() {
     let mut world = on_flash(&PLAN);
     disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
     let first = keys().find(|key| owners(&world, key)[0] == 0).unwrap();
-    assert!(get(&mut world, 0, &first) == hit(&first));
-    world.stall(0, 2000);
-    advance(&mut world, 20_000);
+    // It finds all its losses while it can't be refilled, so no later one starts another round.
+    (1..5).for_each(|node| disk(&mut world, node).bytes.fail(Some(ErrorKind::Other)));
+    get(&mut world, 0, &first);
+    advance(&mut world, 3000);
+    world.stall(0, 8000);
+    (1..5).for_each(|node| disk(&mut world, node).bytes.fail(None));
+    advance(&mut world, 25_000);
+    assert!(
+        !world.nodes[0].up.as_ref().unwrap().parts.store.flash().unwrap().log().awaits_refill()
+    );
     world.kill(1);
     advance(&mut world, 1000);
     assert_all_hit(&mut world, 2);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_stops_beside_a_bad_disk_hands_its_items_over() {
+    for fault in &FAULTS[..2] {
+        let mut world = on_flash(&PLAN);
+        let is_safe_to_stop = |world: &World| {
+            world.nodes[1].up.as_ref().unwrap().node.control.risks.stop_risk().is_safe()
+        };
+        assert!(is_safe_to_stop(&world));
+        fault(disk(&mut world, 0));
+        assert_all_hit(&mut world, 0);
+        advance(&mut world, 2000);
+        assert!(!is_safe_to_stop(&world));
+        world.stop(1);
+        advance(&mut world, 20_000);
+        assert!(!world.is_up(1));
+        assert_all_hit(&mut world, 2);
+    }
 }
 
 #[test]

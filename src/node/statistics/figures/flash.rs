@@ -28,6 +28,7 @@ pub(super) fn declare(
         path: config.map_or_default(|config| config.path.display().to_string()),
         written_bytes_per_day: log.written_bytes as f64 / days,
         fault: log.trouble.as_ref().map(ToString::to_string),
+        awaits_refill: log.awaits_refill,
         ..FlashReport::default()
     };
     reads(log, &node.store.flash, out);
