@@ -308,27 +308,6 @@ impl Ledger {
         }
     }
 
-    /// Allows a key to miss once a node can't read its value, and no other owner that serves along with it has that.
-    /// A disk that is slow or hangs is no excuse, and neither is an owner that stalls.
-    pub(super) fn follow_disk(&mut self, node: usize, world: &World) {
-        let Some(up) = &world.nodes[node].up else { return };
-        let view = up.parts.view.load();
-        let mut others = side_of(world, node);
-        others.retain(|&other| other != node && side_of(world, other).contains(&other));
-        for entry in self.keys.iter_mut().filter(|entry| !entry.may_miss) {
-            let hash = view.hash(entry.key.as_bytes());
-            let replica = up.parts.store.replica();
-            let can_read = replica.find(hash, up.parts.clock.now(), |_, item| up.can_read(item));
-            if can_read == Some(false) {
-                let version = version_at(world, node, &entry.key);
-                let has_it = |&other: &usize| {
-                    others.contains(&other) && version_at(world, other, &entry.key) >= version
-                };
-                entry.may_miss = !owners_in(&view, &entry.key, world).iter().any(has_it);
-            }
-        }
-    }
-
     /// Reads all keys through every node that is up.
     pub(super) fn audit(&self, world: &mut World) -> Audit {
         let mut audit = Audit::default();
@@ -406,7 +385,7 @@ fn view_of(world: &World, node: usize) -> ClusterView {
     world.nodes[node].up.as_ref().unwrap().parts.view.reader().view().clone()
 }
 
-fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
+pub(super) fn owners_in(view: &ClusterView, key: &str, world: &World) -> Vec<usize> {
     let owners = view.read_table().owners(view.hash(key.as_bytes()));
     (0..world.nodes.len())
         .filter(|&node| owners.iter().any(|owner| view.node(owner) == id(node)))
@@ -434,7 +413,7 @@ pub(super) fn copies_of(world: &World, key: &str) -> String {
     (0..world.nodes.len()).filter_map(copy).collect::<Vec<_>>().join(", ")
 }
 
-fn version_at(world: &World, node: usize, key: &str) -> Option<Version> {
+pub(super) fn version_at(world: &World, node: usize, key: &str) -> Option<Version> {
     let parts = &world.nodes[node].up.as_ref()?.parts;
     let hash = parts.view.load().hash(key.as_bytes());
     parts.store.replica().find(hash, parts.clock.now(), |_, item| item.meta().version)

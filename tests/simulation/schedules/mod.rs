@@ -20,6 +20,7 @@ mod player;
 mod schedule;
 #[path = "../../../src/recovery/epochs/tests/shrink.rs"]
 mod shrink;
+mod unreadable;
 
 use player::play;
 use schedule::Schedule;

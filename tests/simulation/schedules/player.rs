@@ -5,6 +5,7 @@ use super::ledger::{CHANGED_KEYS, Ledger, copies_of, side_of};
 use super::observations::Circumstances;
 use super::one_shots::OneShots;
 use super::schedule::{Event, Outage, Schedule, What};
+use super::unreadable::UnreadableKeys;
 use crate::harness::client::{BatchResult, Client};
 use crate::harness::disk::DiskQuality;
 use crate::harness::disk::NodeDisk;
@@ -15,6 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster has to be whole again this long after the last fault.
 const RECOVERY_MS: u64 = 20_000;
+
+/// A disk that works again has this long to send what it could not.
+const DISK_RECOVERY_MS: u64 = 8000;
 
 /// Clients go on writing for this long after the last fault, while the cluster heals.
 const HEALING_MS: u64 = 3000;
@@ -60,6 +64,7 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
         changes: Vec::new(),
         is_split: false,
         one_shots: OneShots::default(),
+        unreadable: UnreadableKeys::default(),
         recent_events: Vec::new(),
         was_gentle: true,
         errors: BTreeSet::new(),
@@ -68,25 +73,32 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     let ended_ms = player.wait_for_withdrawn_nodes(ended_ms);
     let have_proxies_recovered =
         schedule.proxies == 0 || player.finish_applications(ended_ms + RECOVERY_MS);
-    let Player { mut world, ledger, mut one_shots, mut applications, was_gentle, errors, .. } =
-        player;
+    let ended_ms = ended_ms + player.wait_for_disk();
+    let Player {
+        mut world,
+        ledger,
+        mut one_shots,
+        mut unreadable,
+        mut applications,
+        was_gentle,
+        errors,
+        ..
+    } = player;
     if !have_proxies_recovered {
         world.trace(&format!("{}{}", world.describe(), applications.describe()));
         return [(Check::Recovery, format!("proxies fail after {RECOVERY_MS} ms"))].into();
     }
-    // The audit looks for items that are gone, not for reads that take longer than their deadline.
-    let up = world.nodes.iter_mut().flat_map(|node| &mut node.up);
-    up.flat_map(|up| &mut up.disk).for_each(NodeDisk::end_delays);
     let is_cut = |event: &Event| matches!(event.what, What::Isolate(_) | What::Cut(_));
     let was_split = schedule.events.iter().any(is_cut);
     if let Err(why) = recover(&mut world, was_split, ended_ms + RECOVERY_MS) {
         world.trace(&world.describe());
         return [(Check::Recovery, format!("{why} after {RECOVERY_MS} ms"))].into();
     }
+    unreadable.follow(&world);
     applications.seen.audit(&mut world);
     let mut audit = ledger.audit(&mut world);
     let lost = one_shots.audit(&mut world);
-    if was_gentle && !world.conditions.is_full() && !schedule.has_one_faulty_disk() {
+    if was_gentle && !world.conditions.is_full() {
         audit.lost.extend(lost);
     }
     if applications.seen.has_flushed_all() {
@@ -104,6 +116,10 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     ] {
         violations.entry(check).or_default().extend(keys);
     }
+    violations.entry(Check::NoLoss).or_default().retain(|key| !unreadable.may_miss(key));
+    violations.entry(Check::OneHolder).or_default().retain(|lock| {
+        !lock.split_once(' ').is_some_and(|(key, _)| unreadable.may_have_missed(key))
+    });
     violations.into_iter().filter_map(describe).collect()
 }
 
@@ -158,6 +174,7 @@ struct Player<'a> {
     is_split: bool,
     was_split: bool,
     one_shots: OneShots,
+    unreadable: UnreadableKeys,
     /// The events that have begun since the cluster was last whole and idle.
     recent_events: Vec<&'a Event>,
     /// Whether there has never been more than one outage to cope with.
@@ -208,9 +225,6 @@ impl<'a> Player<'a> {
             if !self.is_split && now_ms.is_multiple_of(10) {
                 self.ledger.follow_ring(&self.world);
             }
-            if self.schedule.has_one_faulty_disk() && now_ms.is_multiple_of(100) {
-                self.ledger.follow_disk(0, &self.world);
-            }
             self.poll_changes();
             self.ledger.follow_debts(self.is_split, &self.world);
             self.fill_memory();
@@ -260,9 +274,10 @@ impl<'a> Player<'a> {
         let is_short = |event: &&Event| event.for_ms < self.schedule.plan.grace_ms;
         let is_calm = self.is_gentle()
             && self.recent_events.iter().all(|event| is_stall(event) && is_short(event));
-        let may_lose_items = !self.was_gentle
-            || self.world.conditions.is_full()
-            || self.schedule.has_one_faulty_disk() && !self.recent_events.is_empty();
+        let may_lose_items = !self.was_gentle || self.world.conditions.is_full();
+        if self.schedule.has_one_faulty_disk() {
+            self.unreadable.step(&self.world);
+        }
         let circumstances =
             Circumstances { was_split: self.was_split, may_lose_items, moves_items: !is_calm };
         self.applications.seen.set_circumstances(circumstances, self.world.now_ms());
@@ -301,6 +316,19 @@ impl<'a> Player<'a> {
             ended_ms = self.world.now_ms();
         }
         ended_ms
+    }
+
+    /// The audit looks for items that are gone, not for reads that take longer than their deadline, nor for copies that
+    /// are about to be sent again. Returns how long it has waited for those.
+    fn wait_for_disk(&mut self) -> u64 {
+        let up = self.world.nodes.iter_mut().flat_map(|node| &mut node.up);
+        up.flat_map(|up| &mut up.disk).for_each(NodeDisk::end_delays);
+        let wait_ms = if self.unreadable.have_existed() { DISK_RECOVERY_MS } else { 0 };
+        for _ in 0..wait_ms {
+            self.world.step();
+            self.unreadable.step(&self.world);
+        }
+        wait_ms
     }
 
     fn is_idle(&self) -> bool {
