@@ -20,8 +20,12 @@ use std::ops::Range;
 /// A value goes to the first stream whose limit is above the seconds that it has left. Each limit is 16 times the last.
 const LIFETIMES_S: [u64; 5] = [16, 256, 4096, 65_536, u64::MAX];
 
-/// Values that are old when they are written have streams of their own, so that a page's values have about one age.
-pub(crate) const STREAMS: usize = 2 * LIFETIMES_S.len();
+/// Values that are not new when they are written have streams of their own, so that a page's values have about one age.
+/// There are two, for those younger and older than most pages, because several nodes may each be sending theirs from the
+/// oldest to the youngest.
+const AGES: usize = 3;
+
+pub(crate) const STREAMS: usize = AGES * LIFETIMES_S.len();
 
 /// The bits of a position above these are its stream. No disk takes 2^58 bytes in its life.
 const STREAM_SHIFT: u32 = 58;
@@ -132,6 +136,8 @@ pub(crate) struct PageTable {
     /// The place of each page in the file, by its first position.
     places: BTreeMap<u64, usize>,
     heads: StreamHeads,
+    /// The median age of the pages, as of the last one that was opened for values that are not new.
+    median_used_ms: u64,
     /// The bytes that may be rewritten now.
     budget_bytes: i64,
     /// The pages for which a job has been handed out, other than a check.
@@ -243,10 +249,18 @@ impl PageTable {
     ) -> Option<Extent> {
         let left_s = label.expires_ms.saturating_sub(now_ms) / 1000;
         let lifetime = LIFETIMES_S.iter().position(|&limit_s| left_s < limit_s)?;
-        let stream = 2 * lifetime + usize::from(origin != ValueOrigin::Memory);
+        let is_old = label.used_ms <= self.median_used_ms;
+        let age = if origin == ValueOrigin::Memory { 0 } else { 1 + usize::from(is_old) };
+        let stream = AGES * lifetime + age;
         let extent = Extent { position: self.heads.0[stream], len };
         let is_new = |part: &Range<u64>| part.start.is_multiple_of(self.page_bytes);
         let new_pages: Vec<_> = self.parts(extent).filter(is_new).collect();
+        if age > 0 && !new_pages.is_empty() {
+            let mut ages: Vec<_> = self.pages.iter().flatten().map(Page::age).collect();
+            let middle = ages.len() / 2;
+            self.median_used_ms =
+                if middle == 0 { 0 } else { ages.select_nth_unstable(middle).1.0 };
+        }
         while self.free.len() < new_pages.len() {
             self.overwrite_page()?;
         }
@@ -588,5 +602,30 @@ mod tests {
         table.end_job(job.page, job.task);
         assert!(matches!(table.next_job(0, true).unwrap().task, PageTask::Evict { .. }));
         assert!(table.has(extents[101]));
+    }
+
+    #[test]
+    fn young_values_from_one_node_outlive_the_old_ones_that_another_sends_meanwhile() {
+        const VALUES: u64 = 640;
+        let mut table = PageTable::with_pages(PAGE_BYTES_MIN, 64);
+        let mut write = |used_ms, origin| {
+            let label = ValueLabel { tag: used_ms, used_ms, expires_ms: u64::MAX };
+            let extent =
+                table.allocate(PAGE_BYTES_MIN as usize / 10, label, origin, used_ms).unwrap();
+            table
+                .parts(extent)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|part| table.mark_written(part));
+            extent
+        };
+        (0..VALUES).for_each(|ms| _ = write(1000 + ms, ValueOrigin::Memory));
+        let mut young = Vec::new();
+        for ms in 0..50 {
+            write(ms, ValueOrigin::Transfer);
+            young.push(write(1000 + VALUES - 50 + ms, ValueOrigin::Transfer));
+        }
+        (0..VALUES / 2).for_each(|ms| _ = write(2000 + ms, ValueOrigin::Memory));
+        assert!(young.iter().all(|&extent| table.has(extent)));
     }
 }
