@@ -6,6 +6,7 @@ use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::owners;
 use ringcached_store::FlashPolicy;
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 
 const PLAN: Plan = Plan { nodes: 5, disks: Some(DiskQuality::Sound), ..Plan::DEFAULT };
@@ -178,9 +179,13 @@ fn a_node_that_returns_with_lost_values_is_refilled() {
     (1..5).for_each(|node| disk(&mut world, node).bytes.fail(Some(ErrorKind::Other)));
     get(&mut world, 0, &first);
     advance(&mut world, 3000);
-    world.stall(0, 8000);
+    // After the stall, it hides its items for as long as it can't reach the others.
+    world.stall(0, 4000);
+    world.set_cuts(&(1..5).flat_map(|node| [(0, node), (node, 0)]).collect());
     (1..5).for_each(|node| disk(&mut world, node).bytes.fail(None));
-    advance(&mut world, 25_000);
+    advance(&mut world, 18_000);
+    world.set_cuts(&BTreeSet::new());
+    advance(&mut world, 20_000);
     assert!(
         !world.nodes[0].up.as_ref().unwrap().parts.store.flash().unwrap().log().awaits_refill()
     );
