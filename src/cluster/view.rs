@@ -485,6 +485,21 @@ impl ClusterView {
         live.map(|owner| self.node(owner)).collect()
     }
 
+    /// Whether a node is sent the writes of a slot that it is going to own, although they don't wait for it yet.
+    #[must_use]
+    pub fn is_being_filled(&self, slot: u32, node: NodeId) -> bool {
+        let has_node = |table: &Table| {
+            table
+                .slot_owners(slot)
+                .into_iter()
+                .flat_map(Owners::iter)
+                .any(|owner| self.node(owner) == node)
+        };
+        self.write_only.as_ref().is_some_and(|write| has_node(write))
+            && !has_node(&self.read)
+            && !self.has_new_primaries()
+    }
+
     /// Whether each slot of a node has another owner that fulfils a condition.
     #[must_use]
     pub fn each_slot_has_another(&self, me: NodeId, matches: impl Fn(NodeId) -> bool) -> bool {

@@ -33,6 +33,8 @@ pub(crate) struct Purging {
     borrowed: SlotSet,
     /// Borrowed slots that it has just given up without passing their items on.
     returned: SlotSet,
+    /// While this side has no majority: the slots of which it has no owner either.
+    cut_off: SlotSet,
     owned: OwnedSlots,
     may_have_leftovers: bool,
     hidden: BTreeMap<CleanupCause, (Version, SlotSet)>,
@@ -61,6 +63,7 @@ impl Purging {
             kept: (0..store.replica().slots()).collect(),
             borrowed: SlotSet::default(),
             returned: SlotSet::default(),
+            cut_off: SlotSet::default(),
             owned: OwnedSlots::default(),
             may_have_leftovers: false,
             hidden: BTreeMap::new(),
@@ -122,6 +125,17 @@ impl Purging {
             // The owners may have finished the ring change, and stopped sending their writes here.
             gained.insert_all(&borrowed.without(&self.borrowed));
         }
+        // Writes don't wait for a future owner, so the other side may have acknowledged newer values before it missed this
+        // node. A proxy that comes over from there cannot know that.
+        let is_minority = view.side().is_some_and(|side| !side.has_majority());
+        let cut_off =
+            if is_minority { view.slots_with_fallback().collect() } else { SlotSet::default() };
+        for slot in cut_off.without(&self.cut_off).iter() {
+            if view.is_being_filled(slot, me) && !view.is_returning(me) {
+                gained.insert(slot);
+            }
+        }
+        self.cut_off = cut_off;
         self.retire_given_up(&gained);
         self.may_have_leftovers |= !self.kept.without(&kept).is_empty();
         if !view.has_new_primaries() && !before.has_new_primaries() {

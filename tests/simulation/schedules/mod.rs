@@ -46,6 +46,13 @@ fn a_proxy_reads_no_old_value_from_a_fallback_owner_that_the_primary_has_replace
     check_all([Schedule::random(122).with_applications().with_proxies()].into_iter());
 }
 
+/// A future owner of a key is cut off during a ring change, misses a write that doesn't wait for it, and then serves alone.
+#[test]
+#[ignore = "full suite"]
+fn a_proxy_reads_no_old_value_from_a_future_owner_that_was_cut_off() {
+    check_all([Schedule::random(193).with_applications().with_proxies().with_flash()].into_iter());
+}
+
 fn random_schedules(seeds: &str) -> impl Iterator<Item = Schedule> {
     let seeds = crate::range_from("SIMULATION_SCHEDULES", seeds);
     seeds.map(|seed| Schedule::random(seed).with_applications().with_proxies())
