@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Input that has arrived and has yet to be answered, in the connection's buffer or in its socket.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Backlog {
+pub(super) struct InputBacklog {
     /// The bytes in the socket, unless more have arrived. None if more have been read than that.
     unread: Option<usize>,
     last_arrival: Instant,
@@ -16,7 +16,7 @@ pub(super) struct Backlog {
     silence: Duration,
 }
 
-impl Backlog {
+impl InputBacklog {
     pub(super) fn new(unread: usize, now: Instant) -> Self {
         Self { unread: Some(unread), last_arrival: now, silence: Duration::ZERO }
     }
@@ -56,7 +56,7 @@ mod tests {
     /// the last one, and those in the socket. The client has hung up before the last step.
     fn wait_ms(steps: &[[usize; 3]]) -> u128 {
         let start = Instant::now();
-        let mut backlog = Backlog::new(1000, start);
+        let mut backlog = InputBacklog::new(1000, start);
         let mut pause = None;
         for (number, &[ms, read, unread]) in steps.iter().enumerate() {
             assert!(pause.is_none(), "the client is still connected");

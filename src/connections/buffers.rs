@@ -1,6 +1,6 @@
 //! The buffers that a connection owns. An idle connection has none.
 
-use super::backlog::Backlog;
+use super::backlog::InputBacklog;
 use super::budget::BUDGET_STEP_BYTES;
 use super::stream::Stream;
 use super::worker_state::WorkerState;
@@ -17,7 +17,7 @@ pub(super) struct ConnectionBuffers {
     /// Input that waits for the rest of its request.
     pub(super) input: Vec<u8>,
     /// Set while there are complete requests that wait for their batch.
-    pub(super) backlog: Option<Backlog>,
+    pub(super) backlog: Option<InputBacklog>,
     /// A large value that is being received.
     pub(super) body: Option<PartialValue>,
     /// Replies that the client has not read yet.
@@ -44,7 +44,7 @@ impl ConnectionBuffers {
         self.input.is_empty()
             && self.body.is_none()
             && self.unsent.is_none()
-            && !self.backlog.is_some_and(Backlog::is_in_socket)
+            && !self.backlog.is_some_and(InputBacklog::is_in_socket)
     }
 
     /// Bytes of memory that the buffers take.

@@ -13,7 +13,7 @@
 //! A connection that is told to move to another worker stops reading until it owes no replies. So nothing that it
 //! does there can overtake what it has done here.
 
-use super::backlog::Backlog;
+use super::backlog::InputBacklog;
 use super::budget::BUDGET_STEP_BYTES;
 use super::buffers::{ConnectionBuffers, PartialValue, RequestSize};
 use super::handler::DetachedHandler;
@@ -408,7 +408,7 @@ impl<S: Stream, A: ConnectionHandler> Connection<S, A> {
     fn begin_backlog(&mut self) {
         let socket = self.stream.socket();
         let backlog = &mut self.buffers.get_or_insert_default().backlog;
-        backlog.get_or_insert_with(|| Backlog::new(unread_bytes(socket), Instant::now()));
+        backlog.get_or_insert_with(|| InputBacklog::new(unread_bytes(socket), Instant::now()));
     }
 
     /// Waits for more input, or closes the connection during a shutdown: all received requests are
