@@ -488,13 +488,9 @@ impl ClusterView {
     /// Whether a node is sent the writes of a slot that it is going to own, although they don't wait for it yet.
     #[must_use]
     pub fn is_being_filled(&self, slot: u32, node: NodeId) -> bool {
-        let has_node = |table: &Table| {
-            table
-                .slot_owners(slot)
-                .into_iter()
-                .flat_map(Owners::iter)
-                .any(|owner| self.node(owner) == node)
-        };
+        let Some(node) = self.roster.index_of(node) else { return false };
+        let has_node =
+            |table: &Table| table.slot_owners(slot).is_some_and(|all| all.contains(node));
         self.write_only.as_ref().is_some_and(|write| has_node(write))
             && !has_node(&self.read)
             && !self.has_new_primaries()
