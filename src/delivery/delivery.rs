@@ -687,7 +687,10 @@ impl<S> Delivery<S> {
         if request.op.outdates_item() {
             // What an earlier write has stored in the meantime is an old value too.
             let accepted = progress.waited_until.unwrap_or(self.accepted);
-            cleanups.add(key, KeyCleanup::removal(progress.write, accepted));
+            // The removal from the time of the hang-up may be done, and its receipt would stand for this later one.
+            let is_second = self.has_given_up && progress.waited_until.is_some();
+            let write = if is_second { !progress.write } else { progress.write };
+            cleanups.add(key, KeyCleanup::removal(write, accepted));
         } else if may_have_run && may_take_lock(&request) {
             self.undo(number, now, cleanups);
         }

@@ -53,6 +53,13 @@ fn a_proxy_reads_no_old_value_from_a_future_owner_that_was_cut_off() {
     check_all([Schedule::random(193).with_applications().with_proxies().with_flash()].into_iter());
 }
 
+/// Three sets of one key time out. The removal for the last is done before the first lands, and the others then fail.
+#[test]
+#[ignore = "full suite"]
+fn a_write_that_fails_after_its_client_gave_up_removes_what_it_has_waited_for() {
+    check_all([Schedule::random(913).with_applications().with_proxies()].into_iter());
+}
+
 fn random_schedules(seeds: &str) -> impl Iterator<Item = Schedule> {
     let seeds = crate::range_from("SIMULATION_SCHEDULES", seeds);
     seeds.map(|seed| Schedule::random(seed).with_applications().with_proxies())
