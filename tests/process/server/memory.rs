@@ -12,6 +12,13 @@ fn page_faults(node: &Node) -> u64 {
     after_name.split(' ').nth(7).unwrap().parse().unwrap()
 }
 
+/// The peak without the program's own code, of which the kernel maps up to a megabyte more in one run than in another.
+fn peak_data_kb(node: &Node) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    let files = status.lines().find_map(|line| line.strip_prefix("RssFile:")).unwrap();
+    node.peak_kb() - files.trim_end_matches("kB").trim().parse::<u64>().unwrap()
+}
+
 #[test]
 #[ignore = "full suite"]
 fn large_values_of_changing_sizes_stay_within_the_limit() {
@@ -39,7 +46,7 @@ fn an_index_that_grows_and_shrinks_stays_within_the_limit() {
     const LIMIT_MB: u64 = 100;
     let node = Node::builder().memory_mb(LIMIT_MB).threads(1).start();
     let mut client = node.connect();
-    let empty = node.peak_kb();
+    let empty = peak_data_kb(&node);
     let mut keys = 0..;
     for (batches, len) in [(1200, 100), (400, 1000), (2500, 20), (400, 1000)] {
         let rest = format!("0 0 {len} noreply\r\n{}\r\n", "x".repeat(len));
@@ -51,7 +58,7 @@ fn an_index_that_grows_and_shrinks_stays_within_the_limit() {
             // speed of the machine.
             client.lines("stats slabs\r\n");
         }
-        let taken = node.peak_kb() - empty;
+        let taken = peak_data_kb(&node) - empty;
         assert!(
             taken < LIMIT_MB * 1024 * 107 / 100,
             "{taken} kB are taken with values of {len} bytes"
