@@ -20,6 +20,7 @@ pub const ADDRESS_BYTES_MAX: usize = 260;
 /// What one node announces about itself. Only that node changes it, and each change raises the
 /// sequence.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct NodeInfo {
     /// The node's id: the hash of its name.
     pub node: NodeId,

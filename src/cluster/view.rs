@@ -491,7 +491,7 @@ impl ClusterView {
         let Some(node) = self.roster.index_of(node) else { return false };
         let has_node =
             |table: &Table| table.slot_owners(slot).is_some_and(|all| all.contains(node));
-        self.write_only.as_ref().is_some_and(|write| has_node(write))
+        self.write_only.as_ref().is_some_and(has_node)
             && !has_node(&self.read)
             && !self.has_new_primaries()
     }

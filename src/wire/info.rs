@@ -34,6 +34,7 @@ pub enum NodeInfoError {
 
 /// The encoded fields.
 #[derive(Encode, BorrowDecode)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 struct EncodedNodeInfo<'a> {
     node: u64,
     name: &'a str,

@@ -116,10 +116,7 @@ pub(super) fn play(schedule: &Schedule) -> BTreeMap<Check, String> {
     ] {
         violations.entry(check).or_default().extend(keys);
     }
-    violations.entry(Check::NoLoss).or_default().retain(|key| !unreadable.may_miss(key));
-    violations.entry(Check::OneHolder).or_default().retain(|lock| {
-        !lock.split_once(' ').is_some_and(|(key, _)| unreadable.may_have_missed(key))
-    });
+    unreadable.excuse(&mut violations);
     violations.into_iter().filter_map(describe).collect()
 }
 

@@ -4,6 +4,7 @@
 //! is slow or hangs is none, and neither is one that fails for a while, or an owner that stalls.
 
 use super::ledger::{owners_in, version_at};
+use super::player::Check;
 use crate::harness::world::World;
 use ringcached_protocol::item::Version;
 use ringcached_store::FullWalk;
@@ -68,13 +69,11 @@ impl UnreadableKeys {
         !self.ever.is_empty()
     }
 
-    /// Whether a key may be missing now.
-    pub(super) fn may_miss(&self, key: &str) -> bool {
-        self.present.contains_key(key)
-    }
-
-    /// Whether it may have been missing at any time.
-    pub(super) fn may_have_missed(&self, key: &str) -> bool {
-        self.ever.contains(key)
+    /// Takes out the keys that may be missing now, and the locks that may have been missing when they were taken.
+    pub(super) fn excuse(&self, violations: &mut BTreeMap<Check, BTreeSet<String>>) {
+        violations.entry(Check::NoLoss).or_default().retain(|key| !self.present.contains_key(key));
+        let was_unreadable =
+            |lock: &String| lock.split_once(' ').is_some_and(|(key, _)| self.ever.contains(key));
+        violations.entry(Check::OneHolder).or_default().retain(|lock| !was_unreadable(lock));
     }
 }
