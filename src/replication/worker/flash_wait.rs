@@ -119,9 +119,9 @@ impl FlashWait {
         (load.failure() != Some(LoadFailure::Inconclusive)).then(|| load.loaded())
     }
 
-    /// Whether the load for a key [awaits an owner](ValueLoad::awaits_owner).
+    /// Whether a key's value is missing because [an owner is away](LoadFailure::OwnerAway).
     pub(super) fn awaits_owner(&self, hash: KeyHash) -> bool {
-        self.find(hash).is_some_and(ValueLoad::awaits_owner)
+        self.find(hash).and_then(ValueLoad::failure) == Some(LoadFailure::OwnerAway)
     }
 
     fn find(&self, hash: KeyHash) -> Option<&ValueLoad> {

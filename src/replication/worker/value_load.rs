@@ -32,8 +32,13 @@ pub(crate) struct ValueLoad {
 pub(crate) enum LoadFailure {
     /// No owner has the value any more, so the item has been evicted.
     Lost,
-    /// A disk or another owner may still have the value, but can't return it now.
-    Unavailable,
+    /// Every owner was asked in vain, but a disk that has failed may return the value once it recovers. Reads miss and
+    /// leave the item alone. A write that needs the value treats the item as evicted, as a single node would. If it
+    /// waited for a disk that never recovers, its key would fail until somebody overwrote it.
+    Unreadable,
+    /// An owner that may have a sound copy can't be asked now. It will either return or leave the ring, so a write that
+    /// needs the value fails instead of destroying that copy.
+    OwnerAway,
     /// Nothing is known yet, and another attempt may well succeed.
     Inconclusive,
 }
@@ -71,7 +76,7 @@ impl ValueLoad {
 
     /// Disables the fallback to other owners, because the request itself comes from one of them.
     pub(crate) fn only_from_disk(self) -> Self {
-        Self { owner_search: RefCell::new(SearchState::Finished(LoadFailure::Unavailable)), ..self }
+        Self { owner_search: RefCell::new(SearchState::Finished(LoadFailure::Unreadable)), ..self }
     }
 
     /// The underlying flash load, which identifies the item and holds its value once that has arrived.
@@ -86,22 +91,13 @@ impl ValueLoad {
         }
         let of_disk = match self.disk.error() {
             Some(FlashReadError::Gone | FlashReadError::Corrupt) => LoadFailure::Lost,
-            Some(FlashReadError::Failed) => LoadFailure::Unavailable,
+            Some(FlashReadError::Failed) => LoadFailure::Unreadable,
             Some(FlashReadError::Busy) | None => LoadFailure::Inconclusive,
         };
         Some(match *self.owner_search.borrow() {
             SearchState::Finished(of_others) => of_disk.max(of_others),
             _ => LoadFailure::Inconclusive,
         })
-    }
-
-    /// Whether the value is missing only because another owner can't be asked for it at the moment.
-    pub(crate) fn awaits_owner(&self) -> bool {
-        self.failure() == Some(LoadFailure::Unavailable)
-            && matches!(
-                *self.owner_search.borrow(),
-                SearchState::Finished(LoadFailure::Unavailable)
-            )
     }
 
     /// Polls `loads`, and returns how many of them have finished before the first pending one. `waker` is woken when
@@ -175,7 +171,7 @@ impl OwnerSearch {
         // this node serves, it may not know the owners at all: it starts with a ring that has only itself.
         let are_all_serving =
             router.executes(router.me()) && owners.iter().all(|&owner| router.executes(owner));
-        let failure = if are_all_serving { LoadFailure::Lost } else { LoadFailure::Unavailable };
+        let failure = if are_all_serving { LoadFailure::Lost } else { LoadFailure::OwnerAway };
         owners.retain(|owner| *owner != router.me() && router.is_live(*owner));
         owners.reverse();
         Some(Box::new(Self { key, meta, owners, call: None, failure }))
@@ -235,7 +231,7 @@ impl OwnerSearch {
             // The owner doesn't have the key, or has a different version of it.
             Some(Reply::Done(..) | Reply::ForMirror(..)) => LoadFailure::Lost,
             Some(Reply::Postponed { value_len }) if value_len > len => LoadFailure::Lost,
-            Some(Reply::Unreadable) => LoadFailure::Unavailable,
+            Some(Reply::Unreadable) => LoadFailure::Unreadable,
             _ => LoadFailure::Inconclusive,
         }
     }

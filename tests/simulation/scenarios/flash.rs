@@ -158,6 +158,32 @@ fn a_write_that_needs_a_value_spares_the_copy_of_an_owner_that_is_away() {
 }
 
 #[test]
+fn a_write_that_needs_a_value_finds_no_item_if_the_disks_of_all_owners_fail() {
+    let mut world = on_flash(&PLAN);
+    (0..5).for_each(|node| disk(&mut world, node).bytes.fail(Some(ErrorKind::Other)));
+    let requests = [
+        ("mg KEY T100 v\r\n", "EN\r\n"),
+        ("ms KEY 1 MA\r\n+\r\n", "NS\r\n"),
+        ("incr KEY 1\r\n", "NOT_FOUND\r\n"),
+    ];
+    let keys: Vec<String> = keys().collect();
+    let (written, read) = keys.split_at(15);
+    for (number, (key, (request, reply))) in written.iter().zip(requests.iter().cycle()).enumerate()
+    {
+        let answer = ask(&mut world, &mut Client::new(number % 5), &request.replace("KEY", key));
+        assert_eq!(answer, *reply, "{request}");
+    }
+    read.iter().for_each(|key| assert_eq!(get(&mut world, 0, key), "EN\r\n"));
+
+    // An item that a write has reported as missing must not come back, not even from the other owner.
+    (0..5).for_each(|node| disk(&mut world, node).bytes.fail(None));
+    read.iter().for_each(|key| assert!(get(&mut world, 1, key) == hit(key), "{key}"));
+    world.kill(0);
+    advance(&mut world, 1000);
+    written.iter().for_each(|key| assert_eq!(get(&mut world, 1, key), "EN\r\n", "{key}"));
+}
+
+#[test]
 #[ignore = "full suite"]
 fn a_sync_that_a_bad_disk_has_left_incomplete_is_repeated_when_the_disk_works() {
     let mut world = on_flash(&PLAN);
