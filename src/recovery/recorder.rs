@@ -635,14 +635,10 @@ mod tests {
             let layout = Layout::default();
             let ring = Ring::new(&layout, &[Node::new(ME)]).unwrap();
             let config = StoreConfig {
-                memory: 64 << 20,
-                item_bytes_max: 1 << 20,
                 seed: layout.seed,
                 slot_bits: layout.slot_bits,
                 node: 1,
-                evicts: true,
-                threads: 1,
-                flash: None,
+                ..StoreConfig::default()
             };
             let store = Arc::new(Store::new(&config, NOW));
             let handles = RecoveryHandles {

@@ -56,14 +56,10 @@ pub fn store_and_view(nodes: &[NodeId]) -> (Store, SharedView) {
     let all: Vec<Node> = nodes.iter().copied().map(Node::new).collect();
     let ring = Ring::new(&layout, &all).unwrap();
     let config = StoreConfig {
-        memory: 64 << 20,
-        item_bytes_max: 1 << 20,
         seed: layout.seed,
         slot_bits: layout.slot_bits,
         node: 1,
-        evicts: true,
-        threads: 1,
-        flash: None,
+        ..StoreConfig::default()
     };
     let store = Store::new(&config, Timestamp::from_unix_ms(START_MS));
     (store, SharedView::new(ClusterView::settled(&ring)))
