@@ -2,6 +2,7 @@
 //! partition.
 
 use crate::{ClusterView, Quorum};
+use ringcached_protocol::mux::MemberState;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +21,8 @@ pub struct ClusterSide {
 pub struct SideMember {
     /// The node's ID.
     pub node: NodeId,
-    /// Whether the node is an owner that executes requests in the view. If not, it is missing from this side.
-    pub serves: bool,
+    /// A node that isn't serving is missing from this side.
+    pub state: MemberState,
     /// An upper bound on the time at which the node last began to serve. A node always catches up before it begins to
     /// serve.
     pub serves_since: u64,
@@ -59,12 +60,19 @@ impl ClusterSide {
         let nodes: BTreeSet<_> = owners.iter().copied().chain(former).collect();
         let member = |node| {
             let MemberDetails { serves_since, client } = facts(node);
-            SideMember { node, serves: serves(node), serves_since, client }
+            let state = if serves(node) {
+                MemberState::Serving
+            } else if roster.index_of(node).is_none_or(|index| roster.is_down(index)) {
+                MemberState::Down
+            } else {
+                MemberState::NotServing
+            };
+            SideMember { node, state, serves_since, client }
         };
         let members: Box<[_]> = nodes.into_iter().map(member).collect();
         let has_majority = Quorum::among(electorate.iter().copied(), serves).is_more_than_half();
         let fingerprint = members.iter().fold(u64::from(has_majority), |hash, member| {
-            let words = [member.node.0, member.serves_since, member.serves.into()];
+            let words = [member.node.0, member.serves_since, member.state as u64];
             KeyHash::new(hash, words.map(u64::to_le_bytes).as_flattened()).0
         });
         Self { members, has_majority, detection_time, fingerprint }

@@ -390,9 +390,9 @@ impl NodePeers {
 
     /// The peers whose requests will never be answered, because a majority has excluded them.
     ///
-    /// This leaves out a peer that has been silent for so long that its view is ignored. A node that has stalled that
-    /// long may be missing from the others' views because it has stepped down. Unlike a fenced node, it keeps its
-    /// connections, and would still pass on the requests in them.
+    /// This leaves out a peer that has been silent for so long that its view is ignored. A fence, which proves that a
+    /// node has stopped, would have come sooner. Without one, the node may be serving on the other side of a partition,
+    /// and would execute a request that reaches it late.
     pub(super) fn excluded_peers(&self) -> Vec<usize> {
         let others =
             || self.usable().filter(|peer| peer.is_responsive()).filter_map(NodePeer::view);

@@ -26,7 +26,7 @@
 use bincode::{Decode, Encode};
 use ringcached_protocol::item::Timestamp;
 use ringcached_ring::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A partitioned node may keep claiming a majority for this multiple of the detection time. Gossip notices a failure
 /// within one detection time, and the margin allows for a node that loses its peers one by one.
@@ -55,6 +55,8 @@ pub(super) struct NodeView {
     pub(super) serving: BTreeMap<u64, Term>,
     /// The nodes that don't receive this side's writes, each with the last term that it may have had.
     pub(super) missing: BTreeMap<u64, Term>,
+    /// The missing nodes that were declared down. The others are running, but have stepped down or are catching up.
+    pub(super) down: BTreeSet<u64>,
     /// The addresses of the missing nodes, where a client can look for the majority. Empty if this view has a majority.
     pub(super) missing_addresses: Vec<Box<str>>,
 }
@@ -109,10 +111,13 @@ impl NodeView {
         self.has_majority == other.has_majority && self.shares_term_with(&other.serving)
     }
 
-    /// Whether this is a majority that counts the other view's node as missing, while that node believes it is serving.
+    /// Whether this is a majority that has declared the other view's node down, while that node believes it is serving.
     pub(super) fn has_excluded(&self, other: &Self) -> bool {
         let terms = other.serving.get(&other.node).zip(self.missing.get(&other.node));
-        self.has_majority && !self.is_outdated && terms.is_some_and(|(own, last)| own <= last)
+        self.has_majority
+            && !self.is_outdated
+            && self.down.contains(&other.node)
+            && terms.is_some_and(|(own, last)| own <= last)
     }
 
     fn shares_term_with(&self, terms: &BTreeMap<u64, Term>) -> bool {

@@ -18,7 +18,8 @@ use ringcached_protocol::item::{
 };
 use ringcached_protocol::memcache::{BUFFERED_BODY_BYTES_MAX, Protocol, ReplyFormat, Step};
 use ringcached_protocol::mux::{
-    MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest, MuxResult, NodeLimits,
+    MemberState, MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+    MuxResult, NodeLimits,
 };
 use ringcached_replication::{Dialect, REMOVAL_MARGIN_MS};
 use ringcached_store::{SharedValue, Store};
@@ -472,9 +473,9 @@ fn write_view(view: &ClusterView, sent: SentView, now: Timestamp, out: &mut Outp
     let has_majority = side.has_majority();
     let mut body = Vec::new();
     for member in side.members() {
-        let address = if has_majority || member.serves { "" } else { &member.client };
-        let SideMember { node, serves, serves_since, .. } = *member;
-        MuxMember { node: node.0, serves, serves_since, address }.write(&mut body);
+        let SideMember { node, state, serves_since, ref client } = *member;
+        let address = if has_majority || state == MemberState::Serving { "" } else { client };
+        MuxMember { node: node.0, state, serves_since, address }.write(&mut body);
     }
     let head = MuxReply::View {
         fingerprint: view.fingerprint(),

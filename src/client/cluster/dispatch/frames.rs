@@ -10,7 +10,9 @@ use crate::cluster::side::NodeView;
 use bytes::{Buf, Bytes, BytesMut};
 use ringcached_delivery::{Attempt, COPIED_VALUE_BYTES_MAX, ReplyBudget, Value};
 use ringcached_protocol::item::{Timestamp, WantedValue, WriteTag};
-use ringcached_protocol::mux::{InvalidFrame, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest};
+use ringcached_protocol::mux::{
+    InvalidFrame, MemberState, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+};
 use ringcached_ring::{NODES_MAX, NodeId};
 
 /// A read gets the client's free reply budget divided by this, but between `READ_BUDGET_BYTES_MIN` and
@@ -279,9 +281,11 @@ fn decode_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeVie
         if body.is_empty() {
             return Ok(view);
         }
-        let MuxMember { node, serves, serves_since, address } = MuxMember::read_next(&mut body)?;
-        let members = if serves { &mut view.serving } else { &mut view.missing };
+        let MuxMember { node, state, serves_since, address } = MuxMember::read_next(&mut body)?;
+        let members =
+            if state == MemberState::Serving { &mut view.serving } else { &mut view.missing };
         members.insert(node, serves_since);
+        view.down.extend((state == MemberState::Down).then_some(node));
         view.missing_addresses.extend((!address.is_empty()).then(|| address.into()));
     }
     Err(InvalidFrame)

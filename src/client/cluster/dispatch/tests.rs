@@ -8,7 +8,7 @@ use ringcached_delivery::ReplyBudget;
 use ringcached_protocol::item::{ItemInfo, Response, Ttl, WriteAttempt, WriteTag};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::{
-    FlushTiming, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+    FlushTiming, MemberState, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
 };
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 
@@ -30,6 +30,8 @@ struct Rig {
     /// When each node has begun to serve.
     terms: [u64; 16],
     reads_replicas: bool,
+    /// What the views say about the nodes that don't serve.
+    missing_state: MemberState,
     /// The nodes that read and answer nothing.
     frozen: Vec<usize>,
     /// The requests that have reached a node, and that the test has yet to look at.
@@ -74,6 +76,7 @@ impl Rig {
             nodes,
             terms: [1; 16],
             reads_replicas: true,
+            missing_state: MemberState::Down,
             frozen: Vec::new(),
             arrived: Vec::new(),
         };
@@ -136,8 +139,9 @@ impl Rig {
         let mut body = Vec::new();
         for &id in &all {
             let serves_since = self.terms[id as usize];
-            MuxMember { node: id, serves: serving.contains(&id), serves_since, address: "" }
-                .write(&mut body);
+            let state =
+                if serving.contains(&id) { MemberState::Serving } else { self.missing_state };
+            MuxMember { node: id, state, serves_since, address: "" }.write(&mut body);
         }
         let view = MuxReply::View {
             fingerprint: 0,
@@ -396,6 +400,29 @@ fn reads_and_sets_are_hedged_when_a_node_falls_silent_but_counters_are_not() {
         rig.submit(command);
         rig.pass(100);
         assert_eq!(rig.arrived.len(), hedges, "{command}");
+    }
+}
+
+#[test]
+fn a_counter_is_only_taken_back_from_a_silent_node_that_cannot_execute_it_any_more() {
+    for (state, silence_ms, is_retried) in [
+        (MemberState::Down, 200, true),
+        (MemberState::NotServing, 200, false),
+        (MemberState::Down, 1500, false),
+    ] {
+        let mut rig = Rig::new();
+        rig.dispatch.policy.deadline_ms = 5000;
+        let owners = rig.owners();
+        rig.frozen.push(owners[0]);
+        rig.submit(INCR);
+        rig.pass(silence_ms);
+        assert!(rig.arrived.is_empty());
+
+        rig.missing_state = state;
+        let others: Vec<u64> = (0..5).filter(|&node| node != owners[0] as u64).collect();
+        rig.split([&others, &[]]);
+        rig.pass(TICK_MS);
+        assert_eq!(!rig.arrived.is_empty(), is_retried, "{state:?} after {silence_ms} ms");
     }
 }
 
