@@ -1,5 +1,5 @@
 //! Fallback owners: nodes that serve keys whose owners are all down, until an owner returns or the
-//! slots have new owners.
+//! slots have new owners. With `--strict-quorum` there are none, and requests for such keys fail.
 
 use super::{Members, NodeInfo, Roster};
 use ringcached_ring::{NodeId, Owners, Table};

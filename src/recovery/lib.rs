@@ -31,8 +31,10 @@
 //! 2. B wakes up, or restarts from its warm file. It can't tell yet what it has missed, so it goes into **quarantine**:
 //!    it hides all its items, but keeps them in memory. Not every stall gets this far. If B can renew its watcher
 //!    lease, it carries on, and after a stall of more than a second it steps down and catches up. It goes into
-//!    quarantine if it has stalled for three quarters of the detection time, or if it may have been declared down,
-//!    which a fence does after about 0.2 s. If gossip confirms that, B also rejoins with a new generation.
+//!    quarantine if it has stalled for three quarters of the detection time. After a shorter stall in which its
+//!    watcher lease has expired, it may have been fenced, so it answers nothing until it has a new lease. If it learns
+//!    instead that it was declared down, it goes into quarantine and rejoins with a new generation. It also goes into
+//!    quarantine before it marks another node as down, because that node may have written without it.
 //! 3. A sends B its writes again. Once B follows the same ring, and the writes that began without B have ended, A
 //!    closes the epoch and opens one in which B is present. In this order, every write either reaches B or is covered
 //!    by an epoch that B has missed.
@@ -43,12 +45,14 @@
 //!    keys it has dropped, so that they don't have to compare everything (`gaps`). It also sends them the items that
 //!    only it has.
 //! 6. B opens an epoch of its own. When all live nodes know of it, B announces itself, and serves once they have
-//!    handed its slots back. If B was away for longer than the grace period, it is no longer on the ring, and first
-//!    waits for a ring change. `control/decisions/readiness.rs` has the full list of conditions.
+//!    handed its slots back. If B has been removed from the ring meanwhile, it first waits for a ring change. That
+//!    normally happens after the grace period, but a planned restart gets longer (see `Membership::forget_expired`).
+//!    `control/decisions/readiness.rs` has the full list of conditions.
 //!
-//! The quarantine ends as soon as B has all records of a node such as A, which has been running throughout and so knows
-//! of every epoch. That is independent of steps 3 to 6, and may even come first. What keeps B from serving `k` is that
-//! steps 5 and 6 wait until B is present in every open epoch, and has dropped the keys of the closed ones.
+//! The quarantine ends when B has the records of all live nodes that it can reach, provided that one of them, such as
+//! A, has been running throughout and so knows of every epoch. That is independent of steps 3 to 6, and may even come
+//! first. What keeps B from serving `k` is that steps 5 and 6 wait until B is present in every open epoch, and has
+//! dropped the keys of the closed ones.
 //!
 //! # When more goes wrong
 //!

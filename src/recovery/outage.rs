@@ -5,8 +5,8 @@
 //! couldn't tell what A has written, and would drop all their items. A can't tell the two cases apart, so it keeps
 //! serving, but takes precautions:
 //!
-//! - It journals for the others for up to a day, instead of the usual ten minutes after they have left the ring
-//!   (see `presence`).
+//! - It journals for the others until they have been absent for a day, instead of the usual ten minutes. Journaling
+//!   never stops for a node that is still on the ring (see `presence`).
 //! - If it is in a minority and has filled three quarters of its log, it refuses writes. That ends ten minutes into
 //!   the outage, because the others are probably dead by then.
 //! - In an even split, it keeps writing. If it overflows its log, it reports that, so that its half is the one that

@@ -6,7 +6,7 @@
 //!
 //! # A proxy in a partition
 //!
-//! Both sides of a partition keep serving, and a proxy may reach one side now and the other a moment later. If it
+//! By default, both sides of a partition keep serving. A proxy may reach one now and the other a moment later. If it
 //! simply failed over to any node that answers, an application could overwrite `k` on one side, and then read the old
 //! value from the other. To prevent that, the proxy uses one side at a time, and keeps track of which nodes lack its
 //! writes. Every reply comes with its node's *view*, which says who serves, who is missing, and whether that is a

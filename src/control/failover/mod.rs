@@ -31,8 +31,10 @@
 //!    is their primary from now on, but doesn't act as such yet. See `held_back`.
 //! 3. B publishes the view, and then ends its links and calls to A, so that waiting requests are routed again.
 //!    A proxy's connection to a frozen A stays open, so the proxy learns of this from the views of the other nodes.
-//!    It has hedged its sets and deletes as soon as A fell silent. It retries the other writes once any node that
-//!    has a majority reports A as missing, which is safe because A drops those requests when it rejoins.
+//!    It has hedged its sets and deletes as soon as A fell silent. It retries the other writes if a node that has a
+//!    majority reports A as down before their deadline (0.4 s by default) and within a second of silence, as happens
+//!    after a fence. That is safe because A has no lease, and drops those requests when it rejoins. After a longer
+//!    silence, A may be serving beyond a partition, so those writes fail.
 //! 4. B waits until A can no longer execute (see below), until its own workers have finished the batches in which
 //!    they may be storing A's copies, and until every read lease that it has granted has been returned or has
 //!    expired. C drops its mirrors when it returns its lease.
@@ -49,7 +51,7 @@
 //!
 //! - A announced that it stops, or steps down. It had stopped executing first, so its leases don't matter.
 //! - A's process exited: its machine closed the TCP connection, and A didn't answer a probe. Its leases end at
-//!   once, and the failover takes tens of milliseconds.
+//!   once, and the failover takes tens of milliseconds. If the whole machine dies, one of the next cases applies.
 //! - A's watchers fenced it. Its leases end at once here too, and the failover takes about a quarter of a second.
 //! - Only gossip reports A as down, for example because there are just two nodes, there is no majority for a fence,
 //!   or the WAN profile has turned fencing off. A may still be running, so B waits until A's peer lease has
@@ -63,7 +65,8 @@
 //! the grace period, the coordinator gives its slots new owners in a ring change.
 //!
 //! Leases don't prevent two primaries in a lasting network partition: each side declares the other down, and both
-//! keep serving on purpose. `docs/replication.md` describes how that heals.
+//! keep serving on purpose, unless `--min-nodes-for-writes` or `--strict-quorum` stops one of them.
+//! `docs/replication.md` describes how that heals.
 
 mod fencing;
 pub(crate) mod held_back;

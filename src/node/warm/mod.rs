@@ -1,7 +1,7 @@
 //! Keeps a node's items across a restart, in a warm file that is written at shutdown and read at startup.
 //!
 //! **A file is never read twice**, because items deleted after the first time would reappear. So a
-//! file that was read is removed before its node serves. A refused file is renamed: a later start
+//! file that was read is removed before its node serves. A refused warm file is renamed: a later start
 //! might accept it, for example with other options, but by then its data is out of date.
 //! If a node fails to start, its file stays as it was, because nothing has changed since.
 //!

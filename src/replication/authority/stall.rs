@@ -7,8 +7,8 @@
 //! Second, requests have been waiting in its sockets. Suppose that a client sends `set k 1` to the frozen node A,
 //! times out, and sends `set k 2` to B, which has taken over. If A simply forwarded the first write when it woke
 //! up, the older value would replace the newer one. So after a stall in which others may have taken over, A rejects
-//! writes for as long as it takes to read that backlog. That only concerns A's own clients: a proxy's writes carry
-//! deadlines, and A closes the connections of proxies when it rejoins.
+//! all writes for as long as it takes to read that backlog. Only those of its own clients need this: a proxy's writes
+//! carry deadlines, and A closes the connections of proxies when it rejoins.
 
 use super::held_leases::HeldLeases;
 use ringcached_protocol::item::Timestamp;
