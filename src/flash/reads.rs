@@ -307,17 +307,27 @@ impl ReadQueue {
         let mut ended: Vec<_> =
             submitted.drain(..late).map(|(read, _)| (read, FlashReadError::Failed)).collect();
         let error = if is_hung { FlashReadError::Failed } else { FlashReadError::Busy };
+        let mut last_ended = None;
         for queue in &mut *waiting {
             let late = queue.partition_point(|queued| {
                 is_hung || tick > queued.read.0.start_tick + QUEUED_TICKS_MAX
             });
-            ended.extend(queue.drain(..late).map(|queued| (queued.read, error)));
+            for queued in queue.drain(..late) {
+                ended.push((queued.read.clone(), error));
+                last_ended = Some(queued);
+            }
         }
+        // Only a completed read ends a hang. None may have reached the disk, for example if the readers were starved of
+        // CPU time, so one stays queued as a probe. Otherwise the next burst of reads would fail on a sound disk.
+        waiting[DiskPriority::Client as usize].extend(last_ended.filter(|_| is_hung));
         let pending = waiting.iter().flatten().map(|queued| &queued.read);
         let pending = pending.chain(submitted.iter().map(|(read, _)| read));
         let stalled: Vec<_> = if is_stalled { pending.cloned().collect() } else { Vec::new() };
         let failed = ended.iter().filter(|&&(_, error)| error == FlashReadError::Failed).count();
-        state.failed_reads += failed as u64;
+        // Once the disk is known to hang, only probes are pending, and their failures have been counted.
+        if !state.is_hung {
+            state.failed_reads += failed as u64;
+        }
         state.is_hung |= is_hung;
         drop(state);
         stalled.iter().for_each(PendingRead::mark_stalled);

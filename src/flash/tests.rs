@@ -264,6 +264,17 @@ fn nobody_waits_for_a_disk_that_hangs_and_it_is_used_again_when_it_is_back() {
 }
 
 #[test]
+fn a_hang_ends_without_a_further_read_even_if_none_had_reached_the_disk() {
+    let rig = Rig::new();
+    let extent = rig.store(1, 5000);
+    drop(begin_read(&rig.flash, extent));
+    pass(&rig.flash, 5 * TICKS_PER_S);
+    assert_eq!((fault(&rig.flash), rig.flash.stats().failed_reads), (Some(DiskFault::Hung), 1));
+    rig.disk.serve(&rig.flash);
+    assert_eq!(rig.read(extent), Ok(value(1, 5000)));
+}
+
+#[test]
 fn a_failed_write_is_repeated_for_a_second_and_then_given_up() {
     for (ticks, expected) in [(5, Ok(value(1, 100_000))), (10, Err(FlashReadError::Gone))] {
         let rig = Rig::new();
