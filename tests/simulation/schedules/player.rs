@@ -20,6 +20,9 @@ const RECOVERY_MS: u64 = 20_000;
 /// A disk that works again has this long to send what it could not.
 const DISK_RECOVERY_MS: u64 = 8000;
 
+/// A disk that has hung answers within this time, and only then does its node stop failing reads at once.
+const DISK_ANSWER_MS: u64 = 10;
+
 /// Clients go on writing for this long after the last fault, while the cluster heals.
 const HEALING_MS: u64 = 3000;
 
@@ -320,7 +323,11 @@ impl<'a> Player<'a> {
     fn wait_for_disk(&mut self) -> u64 {
         let up = self.world.nodes.iter_mut().flat_map(|node| &mut node.up);
         up.flat_map(|up| &mut up.disk).for_each(NodeDisk::end_delays);
-        let wait_ms = if self.unreadable.have_existed() { DISK_RECOVERY_MS } else { 0 };
+        let wait_ms = match self.schedule.plan.disks {
+            None => 0,
+            Some(_) if self.unreadable.have_existed() => DISK_RECOVERY_MS,
+            Some(_) => DISK_ANSWER_MS,
+        };
         for _ in 0..wait_ms {
             self.world.step();
             self.unreadable.step(&self.world);
