@@ -85,6 +85,13 @@ impl DiskHealth {
             .all(|(_, (seen, _))| tick >= seen + RECOVERY_DELAY_TICKS)
     }
 
+    /// Whether the disk has returned an error or wrong bytes in the last minute.
+    pub(crate) fn has_failed_recently(&self, tick: u64) -> bool {
+        self.0
+            .range(DiskFault::Corrupt..=DiskFault::Full)
+            .any(|(_, (seen, _))| tick < seen + FAULT_REPORTING_TICKS)
+    }
+
     /// The most severe fault of the last minute. A disk that hung but responds again counts as slow.
     pub(crate) fn worst_fault(&self, tick: u64, is_hung: bool) -> Option<DiskFaultReport> {
         let recent = self.0.iter().filter(|(_, (seen, _))| tick < seen + FAULT_REPORTING_TICKS);

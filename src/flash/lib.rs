@@ -43,6 +43,9 @@ use writes::WriteQueue;
 /// How many times per second [`Flash::tick`] must be called.
 pub const TICKS_PER_S: u64 = 10;
 
+/// How often a page is read back while a recent fault of the disk is being reported.
+const RECHECK_PERIOD_TICKS: u64 = 10 * TICKS_PER_S;
+
 /// The length of the checksum that precedes each value in the log.
 const CHECKSUM_BYTES: usize = 8;
 
@@ -395,11 +398,16 @@ impl Flash {
     }
 
     /// Advances time by a tenth of a second: times out overdue reads and waits, and schedules small pending batches for
-    /// writing.
+    /// writing, and the checks of a disk that has failed.
     pub fn tick(&self) {
         let tick = self.ticks.fetch_add(1, Ordering::Relaxed) + 1;
         for fault in [self.reads.tick(tick), self.writes.tick()].into_iter().flatten() {
             self.report_fault(fault, None);
+        }
+        // A fault expires after a minute, which must mean that the disk works, not that nobody has read from it. A
+        // refill doesn't show that either, because a disk may accept writes and yet fail to return them.
+        if tick.is_multiple_of(RECHECK_PERIOD_TICKS) && self.has_failed_recently() {
+            self.pages.locked().schedule_check_of_fullest();
         }
     }
 
@@ -508,7 +516,7 @@ impl Flash {
     /// The most severe disk fault of the last minute.
     #[must_use]
     pub fn worst_fault(&self) -> Option<DiskFaultReport> {
-        let is_hung = self.reads.is_hung() || self.writes.is_hung();
+        let is_hung = self.is_hung();
         self.health.locked().worst_fault(self.ticks(), is_hung)
     }
 
@@ -518,13 +526,11 @@ impl Flash {
         self.health.locked().has_recovered(self.ticks())
     }
 
-    /// Whether other nodes must not rely on the values in this log, because some are lost, or the disk has recently
-    /// failed, filled up or hung.
+    /// Whether other nodes must not rely on the values in this log, because some are lost, or the disk hangs or has
+    /// recently failed.
     #[must_use]
     pub fn is_unreliable(&self) -> bool {
-        let fault = self.worst_fault().map(|report| report.fault);
-        matches!(fault, Some(DiskFault::Failing | DiskFault::Full | DiskFault::Hung))
-            || self.awaits_refill()
+        self.is_hung() || self.has_failed_recently() || self.awaits_refill()
     }
 
     /// Statistics of the log.
@@ -540,6 +546,14 @@ impl Flash {
         self.writes.fill_stats(&mut stats);
         self.reads.fill_stats(&mut stats);
         stats
+    }
+
+    fn is_hung(&self) -> bool {
+        self.reads.is_hung() || self.writes.is_hung()
+    }
+
+    fn has_failed_recently(&self) -> bool {
+        self.health.locked().has_failed_recently(self.ticks())
     }
 
     fn ticks(&self) -> u64 {

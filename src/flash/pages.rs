@@ -118,7 +118,7 @@ pub enum PageTask {
         /// after this time.
         rarely_read_after_ms: u64,
     },
-    /// Verify the values, because a nearby value was corrupt. The page stays in use.
+    /// Verify the values, because a nearby value was corrupt or the disk has failed. The page stays in use.
     Check,
 }
 
@@ -381,6 +381,16 @@ impl PageTable {
         let index = (offset / self.page_bytes) as usize;
         let around = self.pages.iter().take(index + 2).skip(index.saturating_sub(1));
         self.pending_checks.extend(around.flatten().map(|page| page.start));
+    }
+
+    /// Schedules a check of the page with the most live bytes, unless a check is pending anyway. The newest page would
+    /// prove less, because its values may all be read from the write queue.
+    pub(crate) fn schedule_check_of_fullest(&mut self) {
+        if !self.has_pending_checks() {
+            let in_use = self.pages.iter().flatten().filter(|page| page.live_bytes > 0);
+            let fullest = in_use.max_by_key(|page| page.live_bytes);
+            self.pending_checks.extend(fullest.map(|page| page.start));
+        }
     }
 
     fn closed_pages(&self) -> impl Iterator<Item = &Page> + Clone {

@@ -247,7 +247,7 @@ fn a_node_that_starts_with_lost_values_keeps_their_items_until_it_knows_the_owne
 #[test]
 #[ignore = "full suite"]
 fn a_node_that_stops_beside_a_bad_disk_hands_its_items_over() {
-    for fault in &FAULTS[..2] {
+    for fault in FAULTS {
         let mut world = on_flash(&PLAN);
         let is_safe_to_stop = |world: &World| {
             world.nodes[1].up.as_ref().unwrap().node.control.risks.stop_risk().is_safe()
@@ -261,6 +261,33 @@ fn a_node_that_stops_beside_a_bad_disk_hands_its_items_over() {
         advance(&mut world, 20_000);
         assert!(!world.is_up(1));
         assert_all_hit(&mut world, 2);
+    }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_bad_disk_is_not_trusted_until_it_has_passed_its_checks_for_a_minute() {
+    // Each call flips another bit, because flipping the same one twice would repair the value.
+    let faults: [fn(&mut NodeDisk, usize); 2] = [
+        |disk, _| disk.bytes.fail(Some(ErrorKind::Other)),
+        |disk, second| disk.bytes.flip_bits(|| Some(9000 + second)),
+    ];
+    for fault in faults {
+        let mut world = on_flash(&PLAN);
+        let store = Arc::clone(&world.nodes[0].up.as_ref().unwrap().parts.store);
+        let is_unreliable = || store.flash().unwrap().log().is_unreliable();
+        fault(disk(&mut world, 0), 0);
+        // One read finds the fault. No client reads the disk after that, and what a refill writes is damaged again.
+        let first = keys().find(|key| owners(&world, key)[0] == 0).unwrap();
+        get(&mut world, 0, &first);
+        for second in 1..=90 {
+            fault(disk(&mut world, 0), second);
+            advance(&mut world, 1000);
+            assert!(is_unreliable(), "after {second} s");
+        }
+        disk(&mut world, 0).bytes.fail(None);
+        advance(&mut world, 90_000);
+        assert!(!is_unreliable());
     }
 }
 
