@@ -312,6 +312,18 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_a_state_file_never_change() {
+        let (_folder, path, mut file) = new_file();
+        file.append(b"one");
+        let golden = [
+            &b"ringcached proxy state\n\x01"[..],
+            &file.boot_id_hash.to_le_bytes(),
+            b"\x03\0\0\0\xa0\xe1\x1f\x32\xa7\xab\x1f\x91one",
+        ];
+        assert_eq!(fs::read(path).unwrap(), golden.concat());
+    }
+
+    #[test]
     fn a_snapshot_replaces_the_batches_before_it() {
         let (_folder, path, mut file) = new_file();
         file.append(b"one");

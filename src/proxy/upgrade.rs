@@ -203,3 +203,26 @@ fn read_byte(stream: &mut UnixStream) -> io::Result<u8> {
     stream.read_exact(&mut byte)?;
     Ok(byte[0])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A successor only checks the version in its request, so a change of these bytes needs a new one.
+    #[test]
+    fn the_bytes_of_a_handover_never_change() {
+        assert_eq!(TAKE_OVER_REQUEST, b"take over\x01");
+        let golden = b"\x07\x01\x08\x09\x01r\x01t\x01b\x01\x01s\x01\x01i\x01u\x01e";
+        let (state, len): (HandoverState, _) =
+            bincode::decode_from_slice(golden, standard()).unwrap();
+        assert_eq!(len, golden.len());
+        assert_eq!(state.id, 7);
+        assert_eq!(state.suspended_at, Some(SystemTime::UNIX_EPOCH + Duration::new(8, 9)));
+        assert_eq!(
+            format!("{:?}", state.client),
+            r#"SavedClient { records: [114], ring_text: "t", ring_bytes: [98] }"#
+        );
+        assert_eq!(state.sockets, ["s"]);
+        assert_eq!(state.connections, [[b"i", b"u", b"e"].map(Vec::from)]);
+    }
+}

@@ -391,6 +391,7 @@ fn decode<'a, T: BorrowDecode<'a, ()>>(bytes: &mut &'a [u8]) -> Option<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringcached_delivery::CleanupKind;
 
     fn at(ms: u64) -> Timestamp {
         Timestamp::from_unix_ms(ms)
@@ -411,6 +412,49 @@ mod tests {
         match ledger.take_journal_update(at(1100), 5000) {
             Some(JournalUpdate::Append(batch)) => batch,
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// The next release reads these records from the state file, and in an upgrade.
+    #[test]
+    fn the_bytes_of_the_records_never_change() {
+        let mut ledger = journaled();
+        ledger.clock.observe(103..=103, at(100));
+        assert_eq!(ledger.encode_batch_header(at(100), 200), [1, 1, 1, 1, 6, 0, 100, 200]);
+
+        let view = NodeView {
+            node: 1,
+            clock_ms: 5,
+            has_majority: true,
+            detection_ms: 6,
+            serving: [(1, 2)].into(),
+            missing: [(3, 4)].into(),
+            ..NodeView::default()
+        };
+        let mut sides = PartitionSides::default();
+        sides.record_write(&view, 7, at(8));
+        let removal = KeyCleanup::removal(7, at(8));
+        let undo = KeyCleanup { kind: CleanupKind::Undo { first_sent_ms: 9 }, ..removal };
+        let flush = PendingFlush { write_id: 7, prefix: (*b"p").into(), due_ms: 8 };
+        for (change, golden) in [
+            (
+                LedgerChange::AddCleanup(LedgerList::Pending, b"k", removal),
+                &[0, 0, 1, b'k', 7, 8, 0][..],
+            ),
+            (
+                LedgerChange::AddCleanup(LedgerList::OneSided, b"k", undo),
+                &[0, 1, 1, b'k', 7, 8, 1, 9],
+            ),
+            (LedgerChange::AddFlush(LedgerList::Pending, flush), &[1, 0, 7, 1, b'p', 8]),
+            (LedgerChange::CountDropped(LedgerList::Pending, 7), &[2, 0, 7]),
+            (LedgerChange::FinishCleanup(b"k", 7), &[3, 1, b'k', 7]),
+            (LedgerChange::FinishFlush(7), &[4, 7]),
+            (LedgerChange::MoveOneSidedToPending, &[5]),
+            (LedgerChange::PartitionSides(sides), &[6, 1, 1, 2, 1, 3, 4, 1, 2, 5, 26, 7, 0, 0]),
+        ] {
+            let mut bytes = Vec::new();
+            encode(&change, &mut bytes);
+            assert_eq!(bytes, golden, "{change:?}");
         }
     }
 

@@ -458,3 +458,21 @@ impl GateClient for ApplicationConnection<'_> {
     /// A proxy has no rate limits of its own, so its gate refuses no request that would count.
     fn count_errors(&self, _: &Op<'_>, _: Wanted, _: u32) {}
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// These bytes are part of a handover, so a change needs a new version of that exchange.
+    #[test]
+    fn the_bytes_of_a_saved_session_never_change() {
+        let golden = b"\x01\x01\x02\x03\x04\x01\x01n\x01p";
+        let ((position, login), len): (SavedSession, _) =
+            bincode::decode_from_slice(golden, standard()).unwrap();
+        assert_eq!(
+            format!("{position:?}"),
+            "InputPosition { is_binary: Some(true), searched_bytes: 2, answered_bytes: 3, skip_bytes: 4 }"
+        );
+        assert_eq!((login, len), (Some([b"n", b"p"].map(Vec::from)), golden.len()));
+    }
+}

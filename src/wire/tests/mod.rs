@@ -2,4 +2,5 @@
 
 mod gossip;
 mod messages;
+mod proxies;
 mod versions;
