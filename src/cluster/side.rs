@@ -2,7 +2,7 @@
 //! partition.
 
 use crate::{ClusterView, Quorum};
-use ringcached_protocol::mux::MemberState;
+use ringcached_protocol::mux::MuxMemberState;
 use ringcached_ring::{KeyHash, NodeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct SideMember {
     /// The node's ID.
     pub node: NodeId,
     /// A node that isn't serving is missing from this side.
-    pub state: MemberState,
+    pub state: MuxMemberState,
     /// An upper bound on the time at which the node last began to serve. A node always catches up before it begins to
     /// serve.
     pub serves_since: u64,
@@ -61,11 +61,11 @@ impl ClusterSide {
         let member = |node| {
             let MemberDetails { serves_since, client } = facts(node);
             let state = if serves(node) {
-                MemberState::Serving
+                MuxMemberState::Serving
             } else if roster.index_of(node).is_none_or(|index| roster.is_down(index)) {
-                MemberState::Down
+                MuxMemberState::Down
             } else {
-                MemberState::NotServing
+                MuxMemberState::NotServing
             };
             SideMember { node, state, serves_since, client }
         };

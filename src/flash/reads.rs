@@ -319,7 +319,9 @@ impl ReadQueue {
         }
         // Only a completed read ends a hang. None may have reached the disk, for example if the readers were starved of
         // CPU time, so one stays queued as a probe. Otherwise the next burst of reads would fail on a sound disk.
-        waiting[DiskPriority::Client as usize].extend(last_ended.filter(|_| is_hung));
+        if is_hung {
+            waiting[DiskPriority::Client as usize].extend(last_ended);
+        }
         let pending = waiting.iter().flatten().map(|queued| &queued.read);
         let pending = pending.chain(submitted.iter().map(|(read, _)| read));
         let stalled: Vec<_> = if is_stalled { pending.cloned().collect() } else { Vec::new() };

@@ -18,7 +18,7 @@ use ringcached_protocol::item::{
 };
 use ringcached_protocol::memcache::{BUFFERED_BODY_BYTES_MAX, Protocol, ReplyFormat, Step};
 use ringcached_protocol::mux::{
-    MemberState, MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+    MuxFlush, MuxFormat, MuxFrame, MuxItem, MuxMember, MuxMemberState, MuxReply, MuxRequest,
     MuxResult, NodeLimits,
 };
 use ringcached_replication::{Dialect, REMOVAL_MARGIN_MS};
@@ -474,7 +474,7 @@ fn write_view(view: &ClusterView, sent: SentView, now: Timestamp, out: &mut Outp
     let mut body = Vec::new();
     for member in side.members() {
         let SideMember { node, state, serves_since, ref client } = *member;
-        let address = if has_majority || state == MemberState::Serving { "" } else { client };
+        let address = if has_majority || state == MuxMemberState::Serving { "" } else { client };
         MuxMember { node: node.0, state, serves_since, address }.write(&mut body);
     }
     let head = MuxReply::View {

@@ -10,7 +10,7 @@
 mod reply;
 mod request;
 
-pub use reply::{MemberState, MuxFormat, MuxMember, MuxReply, MuxResult, NodeLimits, NodeUsage};
+pub use reply::{MuxFormat, MuxMember, MuxMemberState, MuxReply, MuxResult, NodeLimits, NodeUsage};
 pub use request::{FlushTiming, MuxFlush, MuxItem, MuxRequest, MuxSlowRequest, ProxyStats};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};

@@ -76,7 +76,7 @@ pub struct MuxMember<'a> {
     /// The member's node ID.
     pub node: u64,
     /// Whether the member is serving requests, and if not, why.
-    pub state: MemberState,
+    pub state: MuxMemberState,
     /// An upper bound on when the node last began to serve. A node catches up each time before it begins to serve.
     pub serves_since: u64,
     /// The member's address, if the member is not serving and the view has no majority. A client may be able to reach
@@ -86,7 +86,7 @@ pub struct MuxMember<'a> {
 
 /// What a view says about one of its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub enum MemberState {
+pub enum MuxMemberState {
     /// The member is running, but has stepped down or is catching up. It still forwards the requests of its clients.
     NotServing,
     /// The member is an owner that executes requests.

@@ -4,7 +4,7 @@
 
 use ringcached_protocol::item::Failure;
 use ringcached_protocol::mux::{
-    FlushTiming, MUX_VERSION, MemberState, MuxFlush, MuxFrame, MuxMember, MuxReply, MuxRequest,
+    FlushTiming, MUX_VERSION, MuxFlush, MuxFrame, MuxMember, MuxMemberState, MuxReply, MuxRequest,
     MuxResult, MuxSlowRequest, NodeLimits, NodeUsage, ProxyStats,
 };
 
@@ -93,7 +93,7 @@ fn the_frames_of_a_node_never_change() {
 #[test]
 fn the_members_of_a_view_never_change() {
     for (state, number) in
-        [(MemberState::NotServing, 0), (MemberState::Serving, 1), (MemberState::Down, 2)]
+        [(MuxMemberState::NotServing, 0), (MuxMemberState::Serving, 1), (MuxMemberState::Down, 2)]
     {
         let mut bytes = Vec::new();
         MuxMember { node: 5, state, serves_since: 6, address: "a" }.write(&mut bytes);

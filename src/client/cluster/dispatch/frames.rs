@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use ringcached_delivery::{Attempt, COPIED_VALUE_BYTES_MAX, ReplyBudget, Value};
 use ringcached_protocol::item::{Timestamp, WantedValue, WriteTag};
 use ringcached_protocol::mux::{
-    InvalidFrame, MemberState, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+    InvalidFrame, MuxFrame, MuxItem, MuxMember, MuxMemberState, MuxReply, MuxRequest,
 };
 use ringcached_ring::{NODES_MAX, NodeId};
 
@@ -283,9 +283,9 @@ fn decode_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeVie
         }
         let MuxMember { node, state, serves_since, address } = MuxMember::read_next(&mut body)?;
         let members =
-            if state == MemberState::Serving { &mut view.serving } else { &mut view.missing };
+            if state == MuxMemberState::Serving { &mut view.serving } else { &mut view.missing };
         members.insert(node, serves_since);
-        view.down.extend((state == MemberState::Down).then_some(node));
+        view.down.extend((state == MuxMemberState::Down).then_some(node));
         view.missing_addresses.extend((!address.is_empty()).then(|| address.into()));
     }
     Err(InvalidFrame)

@@ -8,7 +8,7 @@ use ringcached_delivery::ReplyBudget;
 use ringcached_protocol::item::{ItemInfo, Response, Ttl, WriteAttempt, WriteTag};
 use ringcached_protocol::memcache::{ItemRequest, Protocol};
 use ringcached_protocol::mux::{
-    FlushTiming, MemberState, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxReply, MuxRequest,
+    FlushTiming, MuxFlush, MuxFrame, MuxItem, MuxMember, MuxMemberState, MuxReply, MuxRequest,
 };
 use ringcached_ring::{Layout, Node, NodeId, Ring};
 
@@ -31,7 +31,7 @@ struct Rig {
     terms: [u64; 16],
     reads_replicas: bool,
     /// What the views say about the nodes that don't serve.
-    missing_state: MemberState,
+    missing_state: MuxMemberState,
     /// The nodes that read and answer nothing.
     frozen: Vec<usize>,
     /// The requests that have reached a node, and that the test has yet to look at.
@@ -76,7 +76,7 @@ impl Rig {
             nodes,
             terms: [1; 16],
             reads_replicas: true,
-            missing_state: MemberState::Down,
+            missing_state: MuxMemberState::Down,
             frozen: Vec::new(),
             arrived: Vec::new(),
         };
@@ -140,7 +140,7 @@ impl Rig {
         for &id in &all {
             let serves_since = self.terms[id as usize];
             let state =
-                if serving.contains(&id) { MemberState::Serving } else { self.missing_state };
+                if serving.contains(&id) { MuxMemberState::Serving } else { self.missing_state };
             MuxMember { node: id, state, serves_since, address: "" }.write(&mut body);
         }
         let view = MuxReply::View {
@@ -406,9 +406,9 @@ fn reads_and_sets_are_hedged_when_a_node_falls_silent_but_counters_are_not() {
 #[test]
 fn a_counter_is_only_taken_back_from_a_silent_node_that_cannot_execute_it_any_more() {
     for (state, silence_ms, is_retried) in [
-        (MemberState::Down, 200, true),
-        (MemberState::NotServing, 200, false),
-        (MemberState::Down, 1500, false),
+        (MuxMemberState::Down, 200, true),
+        (MuxMemberState::NotServing, 200, false),
+        (MuxMemberState::Down, 1500, false),
     ] {
         let mut rig = Rig::new();
         rig.dispatch.policy.deadline_ms = 5000;
