@@ -173,14 +173,20 @@ fn a_write_that_needs_a_value_finds_no_item_if_the_disks_of_all_owners_fail() {
         let answer = ask(&mut world, &mut Client::new(number % 5), &request.replace("KEY", key));
         assert_eq!(answer, *reply, "{request}");
     }
-    read.iter().for_each(|key| assert_eq!(get(&mut world, 0, key), "EN\r\n"));
+    for key in read {
+        assert_eq!(get(&mut world, 0, key), "EN\r\n");
+    }
 
     // An item that a write has reported as missing must not come back, not even from the other owner.
     (0..5).for_each(|node| disk(&mut world, node).bytes.fail(None));
-    read.iter().for_each(|key| assert!(get(&mut world, 1, key) == hit(key), "{key}"));
+    for key in read {
+        assert!(get(&mut world, 1, key) == hit(key), "{key}");
+    }
     world.kill(0);
     advance(&mut world, 1000);
-    written.iter().for_each(|key| assert_eq!(get(&mut world, 1, key), "EN\r\n", "{key}"));
+    for key in written {
+        assert_eq!(get(&mut world, 1, key), "EN\r\n", "{key}");
+    }
 }
 
 #[test]
