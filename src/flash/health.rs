@@ -87,18 +87,23 @@ impl DiskHealth {
 
     /// Whether the disk has returned an error or wrong bytes in the last minute.
     pub(crate) fn has_failed_recently(&self, tick: u64) -> bool {
-        self.0
-            .range(DiskFault::Corrupt..=DiskFault::Full)
-            .any(|(_, (seen, _))| tick < seen + FAULT_REPORTING_TICKS)
+        self.recent_faults(tick)
+            .any(|(fault, _)| (DiskFault::Corrupt..=DiskFault::Full).contains(&fault))
     }
 
     /// The most severe fault of the last minute. A disk that hung but responds again counts as slow.
     pub(crate) fn worst_fault(&self, tick: u64, is_hung: bool) -> Option<DiskFaultReport> {
-        let recent = self.0.iter().filter(|(_, (seen, _))| tick < seen + FAULT_REPORTING_TICKS);
-        let reports = recent.map(|(&fault, (_, error))| DiskFaultReport {
+        let reports = self.recent_faults(tick).map(|(fault, error)| DiskFaultReport {
             fault: if fault == DiskFault::Hung && !is_hung { DiskFault::Slow } else { fault },
-            error: error.clone(),
+            error: error.map(str::to_owned),
         });
         reports.max_by_key(|report| report.fault)
+    }
+
+    fn recent_faults(&self, tick: u64) -> impl Iterator<Item = (DiskFault, Option<&str>)> {
+        self.0
+            .iter()
+            .filter(move |(_, (seen, _))| tick < seen + FAULT_REPORTING_TICKS)
+            .map(|(&fault, (_, error))| (fault, error.as_deref()))
     }
 }
