@@ -2,8 +2,8 @@
 
 use crate::harness::random::Random;
 use crate::harness::world::Up;
-use ringcached_flash::Flash;
 use ringcached_flash::testing::MemoryDisk;
+use ringcached_flash::{DiskPriority, Extent, Flash, PendingRead};
 use ringcached_protocol::item::Timestamp;
 use ringcached_store::{FlashPolicy, FlashTier, Store, StoredItem};
 use std::io::ErrorKind;
@@ -89,6 +89,13 @@ impl NodeDisk {
         self.spell_until_ms = u64::MAX;
         self.busy_until_ms = 0;
         self.pause_ms_max = 4;
+    }
+
+    /// Slows the disk down, and queues so many reads of a value that the next read times out in the queue.
+    pub(crate) fn congest(&mut self, extent: Extent) -> Vec<PendingRead> {
+        self.pause_ms_max = 150;
+        let read = || self.flash.read(extent, DiskPriority::Client, || vec![0; extent.len]);
+        (0..5000).map(|_| read().unwrap()).collect()
     }
 
     fn begin_spell(&mut self, now_ms: u64) {

@@ -5,6 +5,7 @@ use crate::harness::disk::{DiskQuality, NodeDisk};
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::owners;
+use ringcached_protocol::item::{HashedKey, Key};
 use ringcached_store::FlashPolicy;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -155,6 +156,24 @@ fn a_write_that_needs_a_value_spares_the_copy_of_an_owner_that_is_away() {
         advance(&mut world, 8000);
         assert_all_hit(&mut world, 2);
     }
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_write_that_needs_a_value_spares_the_copy_on_a_busy_disk() {
+    let mut world = on_flash(&PLAN);
+    let key = keys().find(|key| owners(&world, key) == [0, 1]).unwrap();
+    let parts = &world.nodes[1].up.as_ref().unwrap().parts;
+    let hashed =
+        HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
+    let extent = parts.store.peek(hashed, parts.clock.now(), |item| item.extent()).flatten();
+    disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
+    let _backlog = disk(&mut world, 1).congest(extent.unwrap());
+
+    let answer = ask(&mut world, &mut Client::new(0), &format!("ms {key} 0 MA\r\n\r\n"));
+    assert_ne!(answer, "NS\r\n", "the item was reported as missing");
+    advance(&mut world, 8000);
+    assert!(get(&mut world, 2, &key) == hit(&key));
 }
 
 #[test]
