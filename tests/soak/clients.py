@@ -49,6 +49,9 @@ LOCKS_PER_S = 4
 FILLER_TURNS_PER_S = 100
 FILLER_BYTES = 32_000
 FILLER_DELETES = 16
+# These values are too small for flash by default, and fill the memory in about a minute.
+FILLER_SMALL_ITEMS = 8
+FILLER_SMALL_BYTES = 500
 
 
 class Key(NamedTuple):
@@ -102,7 +105,7 @@ class Clients:
             roles += [(Reader, TURNS_PER_S)] * options.nodes
         if self._keys.are_forgettable:
             history.record("forgettable")
-            roles.append((Filler, FILLER_TURNS_PER_S))
+            roles.append((FlashFiller if options.flash else Filler, FILLER_TURNS_PER_S))
         self._rates = {}
         for number, (role, rate) in enumerate(roles):
             choices = random.Random(f"{options.seed} {number}")
@@ -354,15 +357,28 @@ class Filler(Role):
     """Keeps the memory full, with large values and with tombstones."""
 
     def take_turn(self):
-        key = f"filler-{next(self._keys.numbers)}"
+        self.recorder.fill(self._requests(f"filler-{next(self._keys.numbers)}"))
+
+    def _requests(self, key):
         requests = [f"set {key} 0 0 {FILLER_BYTES}\r\n{'x' * FILLER_BYTES}"]
         # Only items that were read displace others that were read, and only tombstones displace tombstones.
         if self._random.getrandbits(1):
             requests.append(f"mg {key} s")
-        requests += [
-            "delete " + f"{key}-{number}-".ljust(250, "x") for number in range(FILLER_DELETES)
+        return requests + [f"delete {name}" for name in long_keys(key, FILLER_DELETES)]
+
+
+class FlashFiller(Filler):
+    """Adds small items, because the large values move to flash instead of evicting anything from memory."""
+
+    def _requests(self, key):
+        return super()._requests(key) + [
+            f"set {name} 0 0 {FILLER_SMALL_BYTES}\r\n{'x' * FILLER_SMALL_BYTES}"
+            for name in long_keys(f"{key}-small", FILLER_SMALL_ITEMS)
         ]
-        self.recorder.fill(requests)
+
+
+def long_keys(prefix, count):
+    return [f"{prefix}-{number}-".ljust(250, "x") for number in range(count)]
 
 
 def first_word(text):
