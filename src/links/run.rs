@@ -162,7 +162,7 @@ async fn serve_link(running: Rc<RunningLane>, greeted: EstablishedPeer) -> Resul
     running.handler.on_link_up(Arc::clone(&link));
     let why = tokio::select! {
         loss = greeted.connection.closed() => loss.to_string(),
-        why = trust::until_distrusted(&running, &greeted.connection) => why.to_owned(),
+        why = trust::until_distrusted(&running, &link, &greeted.connection) => why.to_owned(),
     };
     link.end(&why);
     greeted.connection.close(&why);

@@ -4,9 +4,13 @@
 //! But after a rotation, the links of all honest nodes were made with the old secret too, and ending
 //! them would fail requests. So the node at the other end is asked to confirm the link, over a new
 //! connection, for which it needs a certificate that is accepted now.
+//!
+//! The links take turns. A handshake needs milliseconds of CPU time, on the thread that also serves requests or renews
+//! leases. In a large cluster, all of them at once would stall a node for so long that the others fence it.
 
 use crate::RunningLane;
 use crate::connection::PeerConnection;
+use crate::link::Link;
 use crate::refusal::LinkRefusal;
 use crate::run::{REDIAL_BACKOFF_MS, connect};
 use ringcached_wire::{Hello, LinkId};
@@ -15,6 +19,9 @@ use tokio::time::sleep;
 
 /// How many times an unresponsive node is asked to confirm a link. It may be busy with the other nodes' handshakes.
 const CONFIRM_ATTEMPTS_MAX: u32 = 3;
+
+/// The time between the confirmations of two links of a lane.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The ID of the link on a connection, which is derived from the keys of that connection (RFC 5705).
 pub(crate) fn link_id(connection: &PeerConnection) -> LinkId {
@@ -29,14 +36,19 @@ pub(crate) fn link_id(connection: &PeerConnection) -> LinkId {
 /// this node's certificate, and also at the start, because the link's handshake may have begun before the last renewal.
 pub(crate) async fn until_distrusted(
     running: &RunningLane,
+    link: &Link,
     connection: &PeerConnection,
 ) -> &'static str {
     let mut credentials = running.shared.credentials.subscribe();
     loop {
         let is_trusted = connection
             .with_tls(|tls| credentials.borrow_and_update().certificate.trusts_peer_of(tls));
-        if !is_trusted && !peer_confirms_link(running, connection).await {
-            return "the node has no certificate that is still accepted";
+        if !is_trusted {
+            let me = running.shared.config.hello.node;
+            sleep(CONFIRM_INTERVAL * running.shared.registry.position_of(link, me) as u32).await;
+            if !peer_confirms_link(running, connection).await {
+                return "the node has no certificate that is still accepted";
+            }
         }
         credentials.changed().await.expect("the lane has the sender");
     }

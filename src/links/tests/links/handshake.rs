@@ -7,7 +7,7 @@ use ringcached_links::{CaMode, NodeCertificate};
 use ringcached_ring::NodeId;
 use ringcached_wire::{PROTOCOL_VERSION, Versions, append_frame};
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
 /// Checks that both nodes refuse the link, each with a reason that contains these words.
@@ -160,6 +160,22 @@ fn a_rotation_ends_only_the_links_of_nodes_with_the_old_secret() {
         node.talk_to(other, b"after");
         assert!(!node.log().contains(&format!("unlinked {}.1", other.spec.id)));
     }
+}
+
+#[test]
+fn a_rotation_checks_the_links_one_at_a_time() {
+    let node = NodeSpec::of(3).start();
+    let left_behind = [1, 2, 4, 5].map(|id| NodeSpec::of(id).start());
+    for other in &left_behind {
+        node.meet(other);
+        other.meet(&node);
+        node.talk_to(other, b"before");
+    }
+    let [.., last_step] = rotation(&node);
+    let began = Instant::now();
+    node.peers.renew(&last_step);
+    node.events.wait_until("a link is left", |seen| seen.links.is_empty());
+    assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
 }
 
 /// A client with a valid certificate that sends whatever it likes.
