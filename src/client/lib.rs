@@ -48,6 +48,7 @@ mod builder;
 mod cluster;
 mod commands;
 mod connection;
+mod dial;
 mod embedded;
 mod error;
 mod fetch;

@@ -2,6 +2,7 @@
 
 use super::ClientError;
 use super::connection::PipelinedConnection;
+use super::dial;
 use super::reply::{MetaReply, ReplyStatus, invalid_reply};
 use super::ring::parse_ring_seed;
 use bytes::BytesMut;
@@ -204,10 +205,7 @@ impl ClientOptions {
             address: address.to_owned(),
             cause: why.into(),
         };
-        let tcp = async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true).map(|()| stream)
-        };
+        let tcp = dial::connect(address);
         let mut stream: Box<dyn ByteStream> = match &self.tls {
             // No server offers TLS on a Unix socket.
             #[cfg(unix)]

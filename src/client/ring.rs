@@ -167,6 +167,10 @@ impl ClusterRing {
         self.addresses.keys().map(String::as_str)
     }
 
+    pub(super) fn has_address(&self, address: &str) -> bool {
+        self.addresses.contains_key(address)
+    }
+
     /// The name of the node at this address, if it is known.
     pub(super) fn name_at(&self, address: &str) -> Option<&str> {
         self.addresses.get(address).map(String::as_str).filter(|name| !name.is_empty())

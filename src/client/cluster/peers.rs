@@ -247,13 +247,15 @@ impl NodePeers {
             }
             peer.is_usable =
                 peer.view().is_some_and(|view| is_fit(view) && (is_active(view) || !has_active));
-            let is_seed = self.seeds.iter().any(|seed| **seed == *peer.address);
             if let Some(node) = peer.connected().map(ConnectedNode::node)
                 && peer.is_usable
             {
-                // A seed may be a load balancer, whose next connection goes to another node.
+                // Prefer the node's own address. Any other may be a load balancer or a name with several addresses,
+                // whose next connection goes to another node, or to a dead one.
                 let chosen = by_node.entry(node).or_insert(number);
-                *chosen = if is_seed || !peer.is_wanted { *chosen } else { number };
+                if self.ring.as_ref().is_some_and(|ring| ring.has_address(&peer.address)) {
+                    *chosen = number;
+                }
             }
         }
         let owners = self.ring.as_ref().map_or(&[][..], |ring| ring.view().nodes());

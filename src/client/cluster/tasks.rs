@@ -6,6 +6,7 @@ use super::dispatch::TICK_MS;
 use super::link::OpenLink;
 use super::peer::{LinkKind, PING_PERIOD_MS};
 use crate::ClientError;
+use crate::dial::ADDRESSES_PER_HOST_MAX;
 use crate::node::ServerNode;
 use crate::ring::ClusterRing;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -47,9 +48,6 @@ const JOURNAL_REPAIR_PERIOD: Duration = Duration::from_secs(2);
 
 /// The minimum interval between two reads of the ring.
 const RING_READ_INTERVAL_MIN: Duration = Duration::from_millis(20);
-
-/// The maximum number of addresses that are used from one host name.
-const ADDRESSES_PER_HOST_MAX: usize = 64;
 
 impl ClusterClient {
     /// Runs the client's background tasks, and never returns. Dropping the future closes the links, after which this
@@ -273,10 +271,11 @@ impl ClusterClient {
     }
 
     /// While no majority is usable, resolves the seeds' host names and tries all their addresses. Connecting by name
-    /// would wait for the first address, which may be dead.
+    /// only reaches one of them, which may be in a minority.
     async fn resolve_seeds(&self) {
         let seeds = &self.0.seeds;
-        let mut has_added = false;
+        // An earlier call of `run` may have left some addresses.
+        let mut has_added = true;
         loop {
             sleep(NODE_SEARCH_PERIOD).await;
             let is_searching = !self.dispatch().peers().uses_majority();

@@ -86,15 +86,19 @@ impl Rig {
     }
 
     fn set_addresses(&mut self, seeds: &[&str]) {
+        self.set_ring(|node| format!("node-{node}:1"));
+        self.dispatch.set_seeds(seeds.iter().map(ToString::to_string).collect(), self.now);
+    }
+
+    fn set_ring(&mut self, address_of: impl Fn(usize) -> String) {
         let node = |id: usize| Node::new(NodeId(id as u64)).in_zone(&id.to_string());
         let nodes: Vec<Node> = (0..self.nodes).map(node).collect();
         let ring = Ring::hashed(&Layout { seed: 7, slot_bits: 8, copies: 2 }, &nodes).unwrap();
         let lines = (0..self.nodes).flat_map(|node| {
-            [format!("{node}:client node-{node}:1"), format!("{node}:capability executes")]
+            [format!("{node}:client {}", address_of(node)), format!("{node}:capability executes")]
         });
         let stats = sample_answer(&ClusterView::settled(&ring), lines.collect());
         self.dispatch.set_ring(ClusterRing::parse(&stats).unwrap(), self.now);
-        self.dispatch.set_seeds(seeds.iter().map(ToString::to_string).collect(), self.now);
     }
 
     fn say(&mut self, node: usize, link: LinkKind, reply: MuxReply<'_>, body: &[u8]) {
@@ -110,8 +114,12 @@ impl Rig {
     }
 
     fn greet(&mut self, node: usize, link: LinkKind) {
+        self.greet_as(node, node, link);
+    }
+
+    fn greet_as(&mut self, peer: usize, node: usize, link: LinkKind) {
         let limits = NodeLimits { payload_bytes_max: 1 << 20, cas_enabled: true };
-        self.say(node, link, MuxReply::Hello { node: node as u64, limits }, b"");
+        self.say(peer, link, MuxReply::Hello { node: node as u64, limits }, b"");
     }
 
     /// Splits the nodes, and has each say so.
@@ -814,6 +822,19 @@ fn a_node_of_another_cluster_gets_no_request() {
     rig.connect(5, &[5, 6, 7, 8, 9, 10]);
     rig.submit(SET);
     assert_eq!(rig.arrival().node, rig.owners()[0]);
+}
+
+#[test]
+fn a_node_is_used_at_its_own_address_rather_than_through_a_name() {
+    let mut rig = Rig::new();
+    let primary = rig.owners()[0];
+    // The first link to the primary now stands for a name, which has resolved to the address in the ring.
+    rig.set_addresses(&[&format!("node-{primary}:1"), "own:1"]);
+    rig.set_ring(|node| if node == primary { "own:1".into() } else { format!("node-{node}:1") });
+    rig.greet_as(5, primary, LinkKind::Main);
+    rig.tell_view(5, &[0, 1, 2, 3, 4]);
+    rig.submit(SET);
+    assert_eq!(rig.arrival().node, 5);
 }
 
 #[test]
