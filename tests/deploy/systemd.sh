@@ -140,6 +140,11 @@ under_load "$LOCAL" upgrade_proxy sudo systemctl reload ringcached-proxy
 under_load "$LOCAL" upgrade_proxy sudo apt install --reinstall ./ringcached_0.1.0_*.deb
 keys fill "$LOCAL"
 
+scenario "an upgraded proxy gets the time to stop"
+systemctl restart ringcached-proxy
+journalctl --sync
+if journalctl --unit ringcached-proxy | grep SIGKILL; then fail "systemd has killed the proxy"; fi
+
 scenario "a crash of the proxy refuses no connection, however often it happens"
 for _ in {1..10}; do crash_proxy; done
 keys check "$LOCAL"
