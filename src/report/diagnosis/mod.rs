@@ -267,7 +267,7 @@ impl ClusterReport {
         rejecting.into_iter().take(ERRORS_LISTED_MAX).map(|((address, reason), names)| {
             let keeps = singular_or_plural(&names, "keeps", "keep");
             Problem::notice(format!(
-                "{} {keeps} rejecting a node at {address}: {reason}. Fix that node's options, or stop it",
+                "{} {keeps} rejecting a node at {address}: {reason}. Make their options match, or stop that node",
                 join_names(&names)
             ))
         })
