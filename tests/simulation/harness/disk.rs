@@ -16,7 +16,7 @@ const QUEUE_BYTES: usize = 1 << 20;
 /// Every value goes to flash after a second without use, so nearly all items of a run are there.
 const POLICY: FlashPolicy = FlashPolicy { item_size: 1, item_age_s: Some(1), recache_rate: 1 };
 
-const TICK_MS: u64 = 100;
+pub(crate) const TICK_MS: u64 = 100;
 
 /// The disks that the nodes of a run have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

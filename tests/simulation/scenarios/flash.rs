@@ -1,7 +1,7 @@
 //! Nodes whose values are on flash, and whose disks misbehave.
 
 use crate::harness::client::{BatchResult, Client};
-use crate::harness::disk::{DiskQuality, NodeDisk};
+use crate::harness::disk::{DiskQuality, NodeDisk, TICK_MS};
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::owners;
@@ -168,6 +168,8 @@ fn a_write_that_needs_a_value_spares_the_copy_on_a_busy_disk() {
         HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
     let extent = parts.store.peek(hashed, parts.clock.now(), |item| item.extent()).flatten();
     disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
+    // Reads time out by ticks. One that came a tick later than the backlog would be served when that has timed out.
+    wait_until(&mut world, "a tick has begun", |world| world.now_ms() % TICK_MS == 1);
     let _backlog = disk(&mut world, 1).congest(extent.unwrap());
 
     let answer = ask(&mut world, &mut Client::new(0), &format!("ms {key} 0 MA\r\n\r\n"));
