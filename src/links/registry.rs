@@ -204,13 +204,14 @@ impl PeerRegistry {
         links.any(|entry| entry.id == id)
     }
 
-    /// How many links come before this one, in a cyclic order of node IDs that starts after `me`. So when all nodes go
-    /// through their links at the same time, each is at a different peer.
-    pub(crate) fn position_of(&self, link: &Link, me: NodeId) -> usize {
+    /// How many links come before this one, and how many there are. The order of node IDs is cyclic and starts after
+    /// `me`, so when all nodes go through their links at the same time, each is at a different peer.
+    pub(crate) fn position_of(&self, link: &Link, me: NodeId) -> (usize, usize) {
         let order = |(node, lane): (NodeId, u16)| (node.0.wrapping_sub(me.0), lane);
         let nodes = self.0.locked();
         let linked = nodes.by_lane.iter().filter(|(_, peer)| peer.link_entry.is_some());
-        linked.filter(|&(&other, _)| order(other) < order(lane_of(link))).count()
+        let before = linked.clone().filter(|&(&other, _)| order(other) < order(lane_of(link)));
+        (before.count(), linked.count())
     }
 
     /// Registers a new link. An earlier link of the same lane is ended and returned: a node that

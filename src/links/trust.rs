@@ -5,7 +5,7 @@
 //! them would fail requests. So the node at the other end is asked to confirm the link, over a new
 //! connection, for which it needs a certificate that is accepted now.
 //!
-//! The links take turns. A handshake needs milliseconds of CPU time, on the thread that also serves requests or renews
+//! A lane's links take turns. A handshake needs milliseconds of CPU time, on the thread that also serves requests or renews
 //! leases. In a large cluster, all of them at once would stall a node for so long that the others fence it.
 
 use crate::RunningLane;
@@ -22,6 +22,9 @@ const CONFIRM_ATTEMPTS_MAX: u32 = 3;
 
 /// The time between the confirmations of two links of a lane.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
+
+/// All confirmations start within this time. Otherwise an intruder could postpone its turn by opening many links.
+const CONFIRM_WINDOW: Duration = Duration::from_secs(10);
 
 /// The ID of the link on a connection, which is derived from the keys of that connection (RFC 5705).
 pub(crate) fn link_id(connection: &PeerConnection) -> LinkId {
@@ -45,13 +48,18 @@ pub(crate) async fn until_distrusted(
             .with_tls(|tls| credentials.borrow_and_update().certificate.trusts_peer_of(tls));
         if !is_trusted {
             let me = running.shared.config.hello.node;
-            sleep(CONFIRM_INTERVAL * running.shared.registry.position_of(link, me) as u32).await;
+            let (position, count) = running.shared.registry.position_of(link, me);
+            sleep(confirmation_delay(position, count)).await;
             if !peer_confirms_link(running, connection).await {
                 return "the node has no certificate that is still accepted";
             }
         }
         credentials.changed().await.expect("the lane has the sender");
     }
+}
+
+fn confirmation_delay(position: usize, count: usize) -> Duration {
+    CONFIRM_INTERVAL.min(CONFIRM_WINDOW / count.max(1) as u32) * position as u32
 }
 
 async fn peer_confirms_link(running: &RunningLane, connection: &PeerConnection) -> bool {
@@ -68,4 +76,16 @@ async fn peer_confirms_link(running: &RunningLane, connection: &PeerConnection) 
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn confirmations_are_spread_out_but_never_beyond_the_window() {
+        assert_eq!(confirmation_delay(3, 4), 3 * CONFIRM_INTERVAL);
+        assert_eq!(confirmation_delay(5000, 10_000), CONFIRM_WINDOW / 2);
+        assert!(confirmation_delay(9999, 10_000) < CONFIRM_WINDOW);
+    }
 }
