@@ -297,7 +297,7 @@ impl ClusterClient {
                 self.set_seeds(addresses);
             }
             has_added = has_more;
-            if self.dispatch().peers().usable().next().is_some() {
+            if is_searching && self.dispatch().peers().usable().next().is_some() {
                 sleep(REFRESH_PERIOD).await;
             }
         }
