@@ -10,13 +10,8 @@ const CONNECT_AND_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Connects to a node. A read fails if no data arrives within `read_timeout`.
 pub(super) fn connect(address: &str, read_timeout: Duration) -> Result<TcpStream, CliError> {
-    let refused = |why: io::Error| {
-        let hint = match why.kind() {
-            io::ErrorKind::ConnectionRefused => ". The node may be stopped, or still starting",
-            _ => "",
-        };
-        CliError::cannot_connect(format!("cannot connect to {address}: {why}{hint}"))
-    };
+    let refused =
+        |why: io::Error| CliError::cannot_connect(format!("cannot connect to {address}: {why}"));
     let mut last = io::Error::other("no such address");
     for at in address.to_socket_addrs().map_err(refused)? {
         match TcpStream::connect_timeout(&at, CONNECT_AND_WRITE_TIMEOUT) {

@@ -110,6 +110,9 @@ fn probe_port(address: &str) -> Result<PortKind, CliError> {
             None if is_down && has_default_proxy() => error.with_message(format_args!(
                 "{error}. This machine only has a proxy, and this command needs a node: name one with --server"
             )),
+            None if is_down => error.with_message(format_args!(
+                "{error}. This machine's node may be stopped, or still starting"
+            )),
             None => error,
         }
     })

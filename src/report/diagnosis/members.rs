@@ -99,7 +99,7 @@ fn broken_links(members: &[MemberReport]) -> Option<Problem> {
     let names: Vec<&str> =
         pairs.into_iter().flatten().collect::<BTreeSet<_>>().into_iter().collect();
     let text = format!(
-        "there is no direct link from {}, so other nodes relay that traffic. Check the network between them.",
+        "there is no direct link from {}, so other nodes relay that traffic. Check the network between them",
         join_names(&links)
     );
     (!names.is_empty()).then(|| Problem::warning(text).about_nodes(&names).with_kind("broken_link"))
