@@ -166,7 +166,7 @@ fn a_write_that_needs_a_value_spares_the_copy_on_a_busy_disk() {
     let parts = &world.nodes[1].up.as_ref().unwrap().parts;
     let hashed =
         HashedKey::new(parts.view.load().read_table().seed(), Key::new(key.as_bytes()).unwrap());
-    let extent = parts.store.peek(hashed, parts.clock.now(), |item| item.extent()).flatten();
+    let extent = parts.store.peek(hashed, parts.clock.now(), |item| item.extent().unwrap());
     disk(&mut world, 0).bytes.fail(Some(ErrorKind::Other));
     // Reads time out by ticks. One that came a tick later than the backlog would be served when that has timed out.
     wait_until(&mut world, "a tick has begun", |world| world.now_ms() % TICK_MS == 1);
