@@ -213,6 +213,13 @@ impl ClusterView {
         self.read.owners(KeyHash(0)).len()
     }
 
+    /// Whether keys have more than one owner, on the ring that answers reads or on the next one.
+    #[must_use]
+    pub fn has_several_owners(&self) -> bool {
+        let mut tables = std::iter::once(&self.read).chain(&self.write_only);
+        tables.any(|table| table.owners(KeyHash(0)).len() > 1)
+    }
+
     /// Whether this node is the only node, and executes requests. False for a joining node, even before it has met
     /// other nodes.
     #[inline]

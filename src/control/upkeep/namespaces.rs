@@ -68,6 +68,7 @@ impl NamespaceTracker {
             let slots =
                 replica_slots_fingerprint.map(|_| Primaries::of(view).replica_slots(me).collect());
             self.store.replica().set_replica_slots(slots.unwrap_or_default());
+            self.store.replica().set_has_other_owners(view.has_several_owners());
             self.replica_slots_fingerprint = replica_slots_fingerprint;
         }
         let mut changes = Vec::new();

@@ -21,7 +21,6 @@ const OVERSHOOT_DIVISOR: usize = 32;
 #[derive(Debug)]
 pub(crate) struct Retention {
     settings: RetentionSettings,
-    has_replicas: bool,
     quotas: [Quota; NAMESPACE_ID_COUNT],
 }
 
@@ -31,6 +30,8 @@ pub(crate) struct RetentionSettings {
     pub(crate) table: NamespaceTable,
     /// For each slot, whether another node is its primary and is going to stay so.
     pub(crate) replica_slots: Arc<[bool]>,
+    /// Whether each slot has several owners, even if all others are down.
+    pub(crate) has_other_owners: bool,
     /// The flash policy, or `None` in a store without flash.
     pub(crate) flash: Option<FlashPolicy>,
 }
@@ -92,7 +93,7 @@ impl Retention {
                 requires_all_copies: policy.copies == Copies::All,
             };
         }
-        Self { has_replicas: settings.replica_slots.contains(&true), settings, quotas }
+        Self { settings, quotas }
     }
 
     pub(crate) fn flash_policy(&self) -> Option<FlashPolicy> {
@@ -111,10 +112,9 @@ impl Retention {
         if self.suits_flash(value_len) { QueueContent::Movable } else { QueueContent::Resident }
     }
 
-    /// Whether other nodes also have the items of a group. If this node holds replicas, its own primaries are assumed
-    /// to be replicated too.
+    /// Whether other nodes also have the items of a group.
     pub(crate) fn is_replicated(&self, group: GroupId) -> bool {
-        self.has_replicas && self.quota(group).requires_all_copies
+        self.settings.has_other_owners && self.quota(group).requires_all_copies
     }
 
     pub(crate) fn table(&self) -> &NamespaceTable {

@@ -170,6 +170,15 @@ impl<'a> StoreReplica<'a> {
         }
     }
 
+    /// Sets whether the ring gives each slot several owners. If so, an item stays when the disk loses its value, so
+    /// that the value can be fetched again. Owners that are down count too: they return with their copies, and no sync
+    /// restores an item that is evicted after it has been compared.
+    pub fn set_has_other_owners(self, has_other_owners: bool) {
+        if has_other_owners != self.store.retention.load().settings().has_other_owners {
+            self.store.change_retention(|settings| settings.has_other_owners = has_other_owners);
+        }
+    }
+
     /// Calls `visit` with the next batch of items and tombstones, continuing where the last call with this walk
     /// stopped. Returns whether there are more.
     ///

@@ -71,6 +71,7 @@ impl Rig {
     fn with_replicas(self) -> Self {
         let replica = self.cache.store.replica();
         replica.set_replica_slots((0..replica.slot_count()).map(|slot| slot % 2 == 1).collect());
+        replica.set_has_other_owners(true);
         self
     }
 

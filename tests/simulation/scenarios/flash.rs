@@ -249,6 +249,20 @@ fn a_node_that_returns_with_lost_values_is_refilled() {
 }
 
 #[test]
+#[ignore = "full suite"]
+fn a_node_keeps_the_items_of_lost_values_while_all_other_owners_are_away() {
+    let mut world = on_flash(&Plan { nodes: 2, ..PLAN });
+    world.stall(1, 8000);
+    advance(&mut world, 5000);
+    disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
+    // One read finds the damage, and the node then checks the neighbouring values by itself.
+    assert_eq!(get(&mut world, 0, "key-0"), "EN\r\n");
+    advance(&mut world, 15_000);
+    assert_eq!(world.nodes[0].up.as_ref().unwrap().parts.store.stats().evicted, 0);
+    (0..2).for_each(|node| assert_all_hit(&mut world, node));
+}
+
+#[test]
 fn a_node_that_starts_with_lost_values_keeps_their_items_until_it_knows_the_owners() {
     let mut world = on_flash(&PLAN);
     world.stop_warm(0);
