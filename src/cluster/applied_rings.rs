@@ -99,7 +99,6 @@ mod tests {
         for phase in [RingPhase::Write, RingPhase::HandOver, RingPhase::Commit] {
             assert_eq!(at(phase).plan(), plan, "{phase}");
         }
-        assert!(plan.lost_slots.is_empty(), "each slot of the down node has another owner");
         assert!(
             plan.moves
                 .iter()

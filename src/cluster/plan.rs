@@ -40,8 +40,6 @@ impl SlotSource {
 pub struct TransferPlan {
     /// The transfers, ordered by source, target and slot. Adjacent slots are merged into one range.
     pub moves: Vec<Move>,
-    /// The slots that get a new owner although no live node has their items, as ascending ranges.
-    pub lost_slots: Vec<Range<u32>>,
 }
 
 impl TransferPlan {
@@ -65,7 +63,6 @@ impl TransferPlan {
             |node: &Node| before.nodes().binary_search_by_key(&node.id, |old| old.id).ok();
         let old_indexes: Vec<Option<usize>> = after.nodes().iter().map(old_index).collect();
         let mut transfers = Vec::new();
-        let mut lost = Vec::new();
         for (slot, (old_owners, new_owners)) in
             (0..).zip(before.table().slots().zip(after.table().slots()))
         {
@@ -87,17 +84,11 @@ impl TransferPlan {
                 complete == Some(*owner) || sources[usize::from(*owner)] == SlotSource::Partial
             };
             let senders = old_owners.iter().filter(sends);
-            if senders.clone().next().is_none() {
-                lost.push(slot);
-            }
             for target in receivers {
                 transfers.extend(senders.clone().map(|source| (source, target, slot)));
             }
         }
-        Self {
-            moves: merge_into_moves(before, after, transfers),
-            lost_slots: merge_into_ranges(lost),
-        }
+        Self { moves: merge_into_moves(before, after, transfers) }
     }
 
     /// The slots that a node has to send, by target.
@@ -109,12 +100,6 @@ impl TransferPlan {
             transfers.entry(*target).or_default().extend(slots.clone());
         }
         transfers.into_iter().collect()
-    }
-
-    /// The number of slot copies to transfer. A slot counts once for each pair of source and target.
-    #[must_use]
-    pub fn copies(&self) -> u64 {
-        self.moves.iter().map(|transfer| transfer.slots.len() as u64).sum()
     }
 }
 
@@ -227,13 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn slots_without_a_live_owner_are_listed_as_lost() {
+    fn slots_without_a_live_owner_are_not_transferred() {
         let before = plain(&[1, 2, 3]);
         let after = plain(&[3, 4]);
         let plan = TransferPlan::new(&before, &after, sources(&[4], &[1, 2]));
-        let lost = plan.lost_slots.iter().cloned().flatten();
-        let expected = (0..1 << SLOT_BITS).filter(|&slot| !owners(&before, slot).contains(&3));
-        assert!(lost.eq(expected) && !plan.lost_slots.is_empty());
+        let sent = plan.moves.iter().flat_map(|transfer| transfer.slots.clone());
+        assert!(sent.eq((0..1 << SLOT_BITS).filter(|&slot| owners(&before, slot).contains(&3))));
     }
 
     #[test]

@@ -67,18 +67,6 @@ pub(super) enum PlanFlaw {
         /// The target.
         target: NodeId,
     },
-    /// No live node has the slot, and the plan does not list it as lost.
-    #[error("no live node has slot {slot}, but the plan does not list it as lost")]
-    UnlistedLoss {
-        /// The slot.
-        slot: u32,
-    },
-    /// The plan lists a slot as lost that a live node has, or that no node needs.
-    #[error("the plan lists slot {slot} as lost, but it is not")]
-    NotLost {
-        /// The slot.
-        slot: u32,
-    },
     /// Fewer nodes than before have a complete copy of the slot.
     #[error(
         "in phase {phase}, slot {slot} would have {copies} complete copies, fewer than \
@@ -109,26 +97,17 @@ impl TransferPlan {
             after: PlanSide::new(after, &slot_source),
         };
         let senders = change.check_moves(&self.moves)?;
-        let is_lost = lost(self, before)?;
         for slot in 0..before.layout().slots() {
-            change.check_slot(slot, &senders, is_lost[slot as usize])?;
+            change.check_slot(slot, &senders)?;
             change.check_copies(slot, &senders)?;
         }
         Ok(())
     }
-}
 
-/// For each slot, whether the plan lists it as lost.
-fn lost(plan: &TransferPlan, ring: &Ring) -> Result<Vec<bool>, PlanFlaw> {
-    let slots = ring.layout().slots();
-    let mut is_lost = vec![false; slots as usize];
-    for run in &plan.lost_slots {
-        if run.is_empty() || run.end > slots {
-            return Err(PlanFlaw::InvalidSlots(run.start, run.end));
-        }
-        is_lost[run.start as usize..run.end as usize].fill(true);
+    /// The number of slot copies to transfer. A slot counts once for each pair of source and target.
+    pub(super) fn copies(&self) -> u64 {
+        self.moves.iter().map(|transfer| transfer.slots.len() as u64).sum()
     }
-    Ok(is_lost)
 }
 
 /// One of the two rings, and what its nodes can send, by index.
@@ -241,16 +220,14 @@ impl PlannedChange<'_> {
     }
 
     /// Checks that each new owner gets the slot from one complete source, and from all sources that
-    /// catch up. If there are no sources at all, the plan must list the slot as lost.
-    fn check_slot(&self, slot: u32, senders: &SlotSenders, is_lost: bool) -> Result<(), PlanFlaw> {
+    /// catch up.
+    fn check_slot(&self, slot: u32, senders: &SlotSenders) -> Result<(), PlanFlaw> {
         let complete = self.complete_owners(slot);
         let partial = self.owners_where(slot, |source| source == SlotSource::Partial);
-        let mut is_needed = false;
         for (rank, (target, source)) in self.after.owners(slot).enumerate() {
             if !source.is_live() || self.before.rank(slot, target).is_some() {
                 continue;
             }
-            is_needed = true;
             let senders = senders.get(slot, rank);
             if complete != 0 && senders & complete == 0 {
                 return Err(PlanFlaw::NoSource { slot, target });
@@ -261,11 +238,7 @@ impl PlannedChange<'_> {
                 return Err(PlanFlaw::Withheld { slot, source, target });
             }
         }
-        match (is_needed && complete | partial == 0, is_lost) {
-            (true, false) => Err(PlanFlaw::UnlistedLoss { slot }),
-            (false, true) => Err(PlanFlaw::NotLost { slot }),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks that no phase has fewer complete copies of a slot than before the change. Fewer are
@@ -387,10 +360,6 @@ mod tests {
         assert_eq!(flaw, PlanFlaw::WrongTarget(slot, NodeId(77)));
         let flaw = case.flaw(|plan| plan.moves[complete].slots.end = 5000);
         assert_eq!(flaw, PlanFlaw::InvalidSlots(slot, 5000));
-        let flaw = case.flaw(|plan| plan.lost_slots.push(slot..slot + 1));
-        assert_eq!(flaw, PlanFlaw::NotLost { slot });
-        let flaw = case.flaw(|plan| plan.lost_slots.push(2000..2001));
-        assert_eq!(flaw, PlanFlaw::InvalidSlots(2000, 2001));
         let (partial, slot) = case.transfer_from(B);
         let flaw = case.flaw(|plan| _ = plan.moves.remove(partial));
         assert_eq!(flaw, PlanFlaw::Withheld { slot, source: B, target });
@@ -425,21 +394,6 @@ mod tests {
         assert_eq!(add(slot, NodeId(9), A), PlanFlaw::AlreadyOwner(slot, A));
         let slot = slot_of(&case, &[A, DOWN], &[DOWN]);
         assert_eq!(add(slot, A, DOWN), PlanFlaw::DeadTarget(slot, DOWN));
-    }
-
-    #[test]
-    fn a_slot_without_a_live_owner_must_be_listed_as_lost() {
-        let before = ring(&[DOWN, A]);
-        let after = ring(&[A, C]);
-        let slot_source = |node| if node == C { SlotSource::Partial } else { SlotSource::Down };
-        let mut plan = TransferPlan::new(&before, &after, slot_source);
-        assert!(plan.clone().check(&before, &after, slot_source).is_ok());
-        assert_eq!(plan.lost_slots, std::iter::once(0..1024).collect::<Vec<_>>());
-        plan.lost_slots.clear();
-        assert_eq!(
-            plan.check(&before, &after, slot_source),
-            Err(PlanFlaw::UnlistedLoss { slot: 0 })
-        );
     }
 
     /// The count finds a missing copy even if the sources are not checked.

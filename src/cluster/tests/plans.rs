@@ -93,10 +93,6 @@ fn damaged(
         ("the source is unknown", with(&|moves| moves[which].source = unknown)),
         ("the target is unknown", with(&|moves| moves[which].target = unknown)),
         ("the target is the source", with(&|moves| moves[which].target = chosen.source)),
-        (
-            "moved slots are listed as lost",
-            TransferPlan { lost_slots: vec![chosen.slots.clone()], ..plan.clone() },
-        ),
     ];
     for dead in dead {
         damaged.push(("the source is down", with(&|moves| moves[which].source = dead)));
@@ -125,7 +121,6 @@ proptest! {
         let complete = TransferPlan::new(&change.before, &change.after, |_| SlotSource::Complete);
         let diff = Diff::new(&change.before, &change.after).unwrap();
         prop_assert_eq!(complete.copies(), u64::from(diff.copies()));
-        prop_assert!(complete.lost_slots.is_empty());
     }
 
     #[test]
@@ -134,13 +129,6 @@ proptest! {
         prop_assume!(!plan.moves.is_empty());
         for (what, damaged) in damaged(&change, &plan, which) {
             prop_assert!(change.check(&damaged).is_err(), "{what}");
-        }
-        for run in 0..plan.lost_slots.len() {
-            let mut unlisted = plan.clone();
-            unlisted.lost_slots.remove(run);
-            let flaw = change.check(&unlisted).unwrap_err();
-            let names_the_slot = matches!(flaw, PlanFlaw::UnlistedLoss { slot } if slot == plan.lost_slots[run].start);
-            prop_assert!(names_the_slot, "{flaw}");
         }
     }
 }
