@@ -159,8 +159,6 @@ impl<'a> ReplyBuilder<'a> {
             NotExecuted::AwaitsOwner => Reply::Failed(Failure::Unreachable),
             NotExecuted::Unreadable(error) => match self.role {
                 Role::ValueSource if error == FlashReadError::Failed => Reply::Unreadable,
-                // A miss would make the caller evict its item.
-                Role::ValueSource if error == FlashReadError::Busy => Reply::Refused,
                 Role::ReplicaRead => Reply::Refused,
                 // The other owners couldn't supply the value either, so the read is a miss.
                 _ => Reply::Done(Response::NOT_FOUND, None),
