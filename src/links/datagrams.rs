@@ -113,11 +113,9 @@ impl LaneSocket {
         let count = socket.receive(receive_buffer, &mut metas);
         let mut pass_on = |from, local_ip, ecn: Option<udp::EcnCodepoint>, bytes| {
             let ecn = ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
-            let response = &mut Vec::new();
-            if let Some(transmit) = handle(ReceivedPacket { from, local_ip, ecn, bytes, response })
-            {
-                socket.send_or_drop(&to_udp_transmit(&transmit, response));
-            }
+            socket.respond(|response| {
+                handle(ReceivedPacket { from, local_ip, ecn, bytes, response })
+            });
         };
         for (buffer, meta) in receive_buffer.chunks(RECEIVE_BUFFER_BYTES).zip(&metas[..count]) {
             let from = canonical(meta.addr);
@@ -147,6 +145,11 @@ impl LaneSocket {
         }
         socket.send_wrapped(detours);
         matches!(socket.socket.poll_read_ready(context), Poll::Ready(Ok(_)))
+    }
+
+    /// Sends the stateless response that `write` puts into a buffer, if there is one and the socket has room for it.
+    pub(crate) fn respond(&self, write: impl FnOnce(&mut Vec<u8>) -> Option<Transmit>) {
+        self.socket.respond(write);
     }
 
     /// Whether the socket is full, so that no more packets are accepted until it becomes writable.
@@ -249,6 +252,14 @@ impl OffloadSocket {
                 segment_size: None,
                 src_ip: None,
             });
+        }
+    }
+
+    #[inline]
+    fn respond(&self, write: impl FnOnce(&mut Vec<u8>) -> Option<Transmit>) {
+        let mut response = Vec::new();
+        if let Some(transmit) = write(&mut response) {
+            self.send_or_drop(&to_udp_transmit(&transmit, &response));
         }
     }
 

@@ -35,9 +35,9 @@ const PEER_HANDSHAKES_BEFORE_RETRY: usize = 64;
 /// The maximum send calls per connection in one turn, so that a large value doesn't monopolize the thread.
 const SENDS_PER_TURN_MAX: usize = 3;
 
-/// Timeouts are normally handled only when the socket has no more input. Under constant input, they are handled once in
-/// this many turns of the event loop.
-const TURNS_PER_TIMEOUT_CHECK: u32 = 16;
+/// Timeouts and new connections are normally handled only when the socket has no more input. Under constant input, they
+/// are handled once in this many turns of the event loop.
+const BUSY_TURNS_MAX: u32 = 16;
 
 /// The server name for TLS. The peer does not check it.
 const SERVER_NAME: &str = "node.ringcached";
@@ -51,7 +51,7 @@ pub(crate) struct Endpoint {
     next_timeout: Option<Instant>,
     /// Whether the last turn yielded instead of sending, to let other tasks add frames to the outgoing packets.
     has_yielded: bool,
-    /// The number of consecutive turns that left input in the socket, and therefore skipped the timeout check.
+    /// The number of consecutive turns that left input in the socket, and therefore skipped timeouts and the backlog.
     busy_turns: u32,
 }
 
@@ -69,7 +69,8 @@ struct ConnectionTable {
     /// The connections that have had input or a timeout, or may have output.
     active: VecDeque<usize>,
     signals: Arc<Mutex<RaisedSignals>>,
-    accepted: Vec<AcceptedPeer>,
+    /// Connection attempts that have been admitted, and wait for [`Self::accept_next`].
+    backlog: VecDeque<Incoming>,
     /// Each incoming handshake holds a clone, so the reference count gives the number of handshakes in progress.
     handshake_permits: Rc<()>,
     is_closed: bool,
@@ -122,7 +123,7 @@ impl Endpoint {
             slots: Vec::new(),
             active: VecDeque::new(),
             signals: Arc::default(),
-            accepted: Vec::new(),
+            backlog: VecDeque::new(),
             handshake_permits: Rc::default(),
             is_closed: false,
         };
@@ -163,16 +164,18 @@ impl Endpoint {
         &mut self,
         context: &mut Context<'_>,
         handler: &dyn PeerHandler,
-        accept: impl FnMut(AcceptedPeer),
+        accept: impl FnOnce(AcceptedPeer),
     ) -> Poll<()> {
         let table = &mut self.connections;
         let mut has_output = table.take_signals();
         let now = Instant::now();
         // Input comes before timeouts, so that a pause of this thread doesn't look like lost packets.
         let mut has_more = self.socket.receive(context, |packet| table.receive(packet, now));
-        table.accepted.drain(..).for_each(accept);
-        self.busy_turns =
-            if has_more { (self.busy_turns + 1) % TURNS_PER_TIMEOUT_CHECK } else { 0 };
+        self.busy_turns = if has_more { (self.busy_turns + 1) % BUSY_TURNS_MAX } else { 0 };
+        if self.busy_turns == 0 && !table.backlog.is_empty() {
+            self.socket.respond(|response| table.accept_next(now, response, accept));
+            has_more = true;
+        }
         if self.busy_turns == 0 && self.next_timeout.take_if(|timeout| now >= *timeout).is_some() {
             table.handle_timeouts(now);
         }
@@ -193,7 +196,7 @@ impl Endpoint {
             has_more |= self.poll_timer(context).is_ready();
         }
         let table = &self.connections;
-        if table.is_closed && table.quic.open_connections() == 0 {
+        if table.is_closed && table.quic.open_connections() == 0 && table.backlog.is_empty() {
             return Poll::Ready(());
         }
         let mut signals = table.signals.locked();
@@ -312,7 +315,7 @@ impl ConnectionTable {
                 self.activate(handle.0)?.state.borrow_mut().handle_event(event);
                 None
             }
-            DatagramEvent::NewConnection(incoming) => self.admit(incoming, now, response),
+            DatagramEvent::NewConnection(incoming) => self.admit(incoming, response),
             DatagramEvent::Response(transmit) => Some(transmit),
         }
     }
@@ -321,16 +324,35 @@ impl ConnectionTable {
     fn admit(
         &mut self,
         incoming: Incoming,
-        now: Instant,
         response: &mut Vec<u8>,
     ) -> Option<quinn_proto::Transmit> {
-        let handshakes = Rc::strong_count(&self.handshake_permits) - 1;
+        let handshakes = self.backlog.len() + Rc::strong_count(&self.handshake_permits) - 1;
         if self.is_closed || handshakes >= PEER_HANDSHAKES_MAX {
             return Some(self.quic.refuse(incoming, response));
         }
         if handshakes >= PEER_HANDSHAKES_BEFORE_RETRY && incoming.may_retry() {
             // A peer that answers the retry has proven its address.
             return self.quic.retry(incoming, response).ok();
+        }
+        self.backlog.push_back(incoming);
+        None
+    }
+
+    /// Begins the handshake of the oldest attempt in the backlog. Returns the response to send if that fails.
+    ///
+    /// A key exchange and a signature take as long as hundreds of packets, and anybody can ask for them. If they were
+    /// computed on receipt, a burst of attempts would hold up the lease renewals behind it in the socket, and the
+    /// node would be fenced. So each turn begins at most one handshake, after the established links have been served.
+    #[cold]
+    fn accept_next(
+        &mut self,
+        now: Instant,
+        response: &mut Vec<u8>,
+        accept: impl FnOnce(AcceptedPeer),
+    ) -> Option<quinn_proto::Transmit> {
+        let incoming = self.backlog.pop_front()?;
+        if self.is_closed {
+            return Some(self.quic.refuse(incoming, response));
         }
         // The certificate may have been renewed since the endpoint was created.
         match self.quic.accept(incoming, now, response, Some(self.lane.server_config())) {
@@ -342,8 +364,7 @@ impl ConnectionTable {
             }
             Ok((handle, quic)) => {
                 let connection = self.insert(handle, quic);
-                self.accepted
-                    .push(AcceptedPeer { connection, permit: Rc::clone(&self.handshake_permits) });
+                accept(AcceptedPeer { connection, permit: Rc::clone(&self.handshake_permits) });
                 None
             }
             Err(error) => error.response,
@@ -374,10 +395,9 @@ mod tests {
         Endpoint::new(&lane.shared, lane.socket).unwrap()
     }
 
-    /// The number of connections that an endpoint keeps after the first packet of a client.
-    fn kept_after_first_packet(is_closed: bool) -> usize {
+    /// Passes the first packet of a new client to `server`.
+    fn receive_attempt(server: &mut ConnectionTable, is_closed: bool) {
         let mut client = endpoint().connections;
-        let mut server = endpoint().connections;
         let now = Instant::now();
         let from = server.lane.address;
         let config = client.lane.client_config();
@@ -390,11 +410,29 @@ mod tests {
         let bytes = BytesMut::from(&packet[..]);
         let response = &mut Vec::new();
         server.receive(ReceivedPacket { from, local_ip: None, ecn: None, bytes, response }, now);
+    }
+
+    /// Accepts the next attempt, and returns the number of connections.
+    fn accept_next(server: &mut ConnectionTable) -> usize {
+        server.accept_next(Instant::now(), &mut Vec::new(), drop);
         server.quic.open_connections()
     }
 
     #[tokio::test]
     async fn a_connection_that_its_first_packet_closes_is_not_kept() {
-        assert_eq!([false, true].map(kept_after_first_packet), [1, 0]);
+        let kept = [false, true].map(|is_closed| {
+            let mut server = endpoint().connections;
+            receive_attempt(&mut server, is_closed);
+            accept_next(&mut server)
+        });
+        assert_eq!(kept, [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn handshakes_begin_one_at_a_time_and_not_on_receipt() {
+        let mut server = endpoint().connections;
+        (0..3).for_each(|_| receive_attempt(&mut server, false));
+        assert_eq!(server.quic.open_connections(), 0);
+        assert_eq!([(); 4].map(|()| accept_next(&mut server)), [1, 2, 3, 3]);
     }
 }

@@ -67,6 +67,10 @@ const PACKETS_PER_ACK: u32 = 8;
 /// [`PACKETS_PER_ACK`] packets, and the sender then pauses for this long.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(10);
 
+/// The bytes of further packets that are kept for a connection attempt until its handshake begins. A real peer sends
+/// only a few retransmissions, whereas quinn's default would let unauthenticated ones take 100 MB.
+const ATTEMPT_BUFFER_BYTES: u64 = 8 << 10;
+
 /// The round-trip time that is assumed until one is measured. A lost first packet is retransmitted after three times
 /// this value.
 const INITIAL_RTT: Duration = Duration::from_millis(30);
@@ -98,6 +102,7 @@ pub(crate) fn client_config(certificate: &NodeCertificate, config: &LaneConfig) 
 pub(crate) fn server_config(certificate: &NodeCertificate, config: &LaneConfig) -> ServerConfig {
     let mut server = ServerConfig::with_crypto(Arc::clone(&certificate.server) as _);
     server.transport_config(Arc::new(transport(config))).migration(false);
+    server.incoming_buffer_size(ATTEMPT_BUFFER_BYTES);
     server
 }
 
