@@ -12,8 +12,8 @@ pub(crate) const PHASE_POLL_PERIOD: Duration = Duration::from_millis(15);
 /// A tick that is this late indicates a stall. Shorter delays are normal on a busy machine.
 pub(crate) const LATE_TICK_THRESHOLD: Duration = Duration::from_millis(40);
 
-/// A pause that clients hardly notice, and therefore the longest time for which slots should have no primary. It
-/// allows for four round trips between nodes that are 12 ms apart.
+/// A pause that clients hardly notice, and therefore the longest time for which slots should wait for a silent node
+/// in a ring change. It allows for four round trips between nodes that are 12 ms apart.
 pub const BRIEF_PAUSE: Duration = Duration::from_millis(50);
 
 /// How often the controller polls conditions for which it gets no event.

@@ -15,10 +15,12 @@
 //! gave them, so a node that restarts is asked again.
 //!
 //! Only `hand_over` has a timeout, because the moving slots have no primary during it. If it expires, A goes back
-//! to `write`, so that the old owners serve again, and retries with exponential backoff.
+//! to `write`, so that the old owners serve again, and retries with exponential backoff. The timeout is short while
+//! some node has not applied the phase, because that node may have stalled. It is longer once all have, because going
+//! back would then only add a second pause to one that is about to end.
 
 use super::allocator::RingAllocator;
-use super::ring_follower::RingFollower;
+use super::ring_follower::{RESPONSIVE_HAND_OVER_FACTOR, RingFollower};
 use crate::change::Change;
 use crate::cluster_state::ClusterState;
 use crate::effects::{ControlEffect, EffectQueue, OverduePhase};
@@ -226,13 +228,7 @@ impl Coordinator {
         }
         let live = live_nodes(cluster);
         self.send_phase(rings, &live, cluster, now, out);
-        let phase_timeout = (rings.phase == RingPhase::HandOver).then(|| {
-            // The `hand_over` timeout doubles after several failed attempts, so that busy nodes eventually finish.
-            let doublings =
-                self.hand_over_timeouts.saturating_sub(HAND_OVER_RETRIES_BEFORE_DOUBLING).min(3);
-            follower.hand_over_timeout(cluster) * (1 << doublings)
-        });
-        let input = self.collect_input(rings, live, phase_timeout, follower, state, now);
+        let input = self.collect_input(rings, live, follower, state, now);
         let allocate = |wanted| self.allocator.poll_ring(wanted, follower.former_ring());
         // The coordinator applies the next phase through its own follower, like any other node, and only sends it
         // out after that.
@@ -297,12 +293,11 @@ impl Coordinator {
         }
     }
 
-    /// Collects the input for the decision on the next phase. The current phase times out after `phase_timeout`.
+    /// Collects the input for the decision on the next phase.
     fn collect_input(
         &mut self,
         rings: &RingState,
         live: LiveNodes,
-        phase_timeout: Option<Duration>,
         follower: &RingFollower,
         state: ControlState<'_>,
         now: Timestamp,
@@ -325,7 +320,8 @@ impl Coordinator {
             peers.clone().all(|(node, generation)| self.has_acknowledged(node, generation))
                 && follower.has_finished_phase(state)
                 && !must_pause;
-        if peers.all(|(node, generation)| self.has_applied(node, generation)) {
+        let have_all_applied = peers.all(|(node, generation)| self.has_applied(node, generation));
+        if have_all_applied {
             self.established_ballot = Some(rings.ballot);
         }
         let is_removal_due = rings
@@ -345,6 +341,10 @@ impl Coordinator {
         let wanted = rings
             .wanted_owners(&owners, |node, generation| self.has_acknowledged(node, generation));
         let is_warm = |node| cluster.members().current_info(node).is_some_and(|info| info.is_warm);
+        let factor_min = if have_all_applied { RESPONSIVE_HAND_OVER_FACTOR } else { 1 };
+        let factor = self.hand_over_retry_factor().max(factor_min);
+        let hand_over_deadline =
+            || follower.applied_at() + follower.hand_over_timeout(cluster) * factor;
         CoordinatorInput {
             me,
             wanted,
@@ -354,11 +354,15 @@ impl Coordinator {
             lost: cluster.lost_nodes().collect(),
             is_acknowledged,
             is_ballot_established: self.established_ballot == Some(rings.ballot),
-            is_hand_over_overdue: phase_timeout
-                .is_some_and(|limit| now >= follower.applied_at() + limit),
+            is_hand_over_overdue: rings.phase == RingPhase::HandOver && now >= hand_over_deadline(),
             has_majority: cluster.has_majority(Member::is_live),
             has_quarantined_nodes: state.recovery.epochs().has_quarantined_node(is_warm),
         }
+    }
+
+    /// The factor by which the `hand_over` timeout grows after failed attempts, so that busy nodes eventually finish.
+    fn hand_over_retry_factor(&self) -> u32 {
+        1 << self.hand_over_timeouts.saturating_sub(HAND_OVER_RETRIES_BEFORE_DOUBLING).min(3)
     }
 
     /// The nodes that have not finished the present phase, which may include this one.

@@ -37,6 +37,11 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The `hand_over` timeout is this many times as long once all nodes have applied the phase. Each new owner then
+/// exchanges several messages with every other node, so when many join at once, some message is nearly always late.
+/// On a LAN, the pause still stays below the failover time, and well within a proxy's deadline.
+pub(super) const RESPONSIVE_HAND_OVER_FACTOR: u32 = 4;
+
 /// Tracks the ring phase that this node will apply next, and the remaining work of the current one.
 pub(crate) struct RingFollower {
     /// This node's permission to execute requests, including its leases.
@@ -409,12 +414,13 @@ impl RingFollower {
     }
 
     /// Whether a ring change is blocking requests, because some slots have no primary, or not all nodes know the new
-    /// primary yet. False once [`Self::hand_over_timeout`] has passed, because faster ticks would no longer help.
+    /// primary yet. False once the phase should have ended, because faster ticks would no longer help.
     pub(crate) fn is_handing_over(&self, cluster: &ClusterState) -> bool {
         let pending = self.pending_phase.as_ref().map(|pending| &pending.rings);
         let mut rings = cluster.rings().into_iter().chain(pending);
+        let timeout = || self.hand_over_timeout(cluster) * RESPONSIVE_HAND_OVER_FACTOR;
         rings.any(|rings| rings.phase.moves_primaries())
-            && self.clock.now() < self.applied_at + self.hand_over_timeout(cluster)
+            && self.clock.now() < self.applied_at + timeout()
     }
 
     /// The timeout of `hand_over`: how long moving slots may have no primary before the old owners resume. It grows

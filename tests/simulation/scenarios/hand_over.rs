@@ -113,6 +113,28 @@ fn late_news_of_a_departure_does_not_delay_a_hand_over() {
     }
 }
 
+/// Each new owner exchanges several messages with all other nodes, and one message in twenty is up to 30 ms late.
+#[test]
+#[ignore = "full suite"]
+fn nodes_that_join_together_need_no_second_hand_over() {
+    for seed in 0..8 {
+        let mut world = three_nodes(seed);
+        let leader = coordinator(&world);
+        (0..9).for_each(|_| world.add_node());
+        let mut phases = Phases::default();
+        let mut last_phase = None;
+        let deadline_ms = world.now_ms() + 60_000;
+        while !world.is_settled() {
+            phases.step(&mut world, None);
+            let phase = world.nodes[leader].phase;
+            let step = (std::mem::replace(&mut last_phase, phase), phase);
+            assert_ne!(step, (Some(RingPhase::HandOver), Some(RingPhase::Write)), "seed {seed}");
+            assert!(world.now_ms() < deadline_ms, "{}", world.describe());
+        }
+        assert!((1..200).contains(&phases.longest_ms), "seed {seed}: {} ms", phases.longest_ms);
+    }
+}
+
 fn slots_compared(world: &World) -> Vec<u64> {
     let running = world.nodes.iter().filter_map(|node| node.up.as_ref());
     running.map(|up| up.parts.repairs.sync_counters.counts().slots_compared).collect()
