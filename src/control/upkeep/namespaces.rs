@@ -68,7 +68,9 @@ impl NamespaceTracker {
             let slots =
                 replica_slots_fingerprint.map(|_| Primaries::of(view).replica_slots(me).collect());
             self.store.replica().set_replica_slots(slots.unwrap_or_default());
-            self.store.replica().set_has_other_owners(view.has_several_owners());
+            // Until this node serves, it may not know the owners: it starts with a ring that has only itself.
+            let may_have_others = view.has_several_owners() || !view.executes(me);
+            self.store.replica().set_has_other_owners(may_have_others);
             self.replica_slots_fingerprint = replica_slots_fingerprint;
         }
         let mut changes = Vec::new();

@@ -30,7 +30,7 @@ pub(crate) struct RetentionSettings {
     pub(crate) table: NamespaceTable,
     /// For each slot, whether another node is its primary and is going to stay so.
     pub(crate) replica_slots: Arc<[bool]>,
-    /// Whether each slot has several owners, even if all others are down.
+    /// Whether each slot may have several owners, even if all others are down.
     pub(crate) has_other_owners: bool,
     /// The flash policy, or `None` in a store without flash.
     pub(crate) flash: Option<FlashPolicy>,

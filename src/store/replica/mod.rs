@@ -170,7 +170,7 @@ impl<'a> StoreReplica<'a> {
         }
     }
 
-    /// Sets whether the ring gives each slot several owners. If so, an item stays when the disk loses its value, so
+    /// Sets whether each slot may have several owners. If so, an item stays when the disk loses its value, so
     /// that the value can be fetched again. Owners that are down count too: they return with their copies, and no sync
     /// restores an item that is evicted after it has been compared.
     pub fn set_has_other_owners(self, has_other_owners: bool) {

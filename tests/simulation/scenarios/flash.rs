@@ -6,7 +6,7 @@ use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::World;
 use crate::scenarios::replica_reads::owners;
 use ringcached_protocol::item::{HashedKey, Key};
-use ringcached_store::FlashPolicy;
+use ringcached_store::{DiskPriority, FlashPolicy, FullWalk};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -283,6 +283,39 @@ fn a_node_that_starts_with_lost_values_keeps_their_items_until_it_knows_the_owne
     wait_until(&mut world, "the refill", |_| !store.flash().unwrap().log().awaits_refill());
     assert_eq!(store.stats().evicted, 0);
     assert!(store.stats().flash.refilled > 0);
+}
+
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_finds_corruption_as_it_starts_keeps_the_items() {
+    let mut world = on_flash(&PLAN);
+    world.stop_warm(0);
+    wait_until(&mut world, "the stop", |world| !world.is_up(0));
+    world.set_cuts(&(1..5).flat_map(|node| [(0, node), (node, 0)]).collect());
+    world.start_warm(0);
+    let parts = world.nodes[0].up.as_ref().unwrap().parts.clone();
+    advance(&mut world, 100);
+    parts.store.retirement().set_hidden(Vec::new());
+    wait_until(&mut world, "values are on flash", |_| parts.store.stats().flash.items > 0);
+    advance(&mut world, 1000);
+
+    disk(&mut world, 0).bytes.flip_bits(|| Some(9000));
+    let mut extent = None;
+    let mut walk = FullWalk::default();
+    while parts.store.replica().list(&mut walk, parts.clock.now(), |_, _, item| {
+        extent = extent.or(item.extent());
+    }) {}
+    // This read stands for a check that the previous process has left unfinished.
+    let log = parts.store.flash().unwrap().log();
+    let extent = extent.unwrap();
+    let _read = log.read(extent, DiskPriority::Background, || vec![0; extent.len]);
+    advance(&mut world, 1000);
+    assert!(log.lost_count() > 0);
+    assert_eq!(parts.store.stats().evicted, 0);
+
+    world.set_cuts(&BTreeSet::new());
+    wait_until(&mut world, "the refill", |_| !log.awaits_refill());
+    assert_all_hit(&mut world, 2);
 }
 
 #[test]
