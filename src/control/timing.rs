@@ -12,9 +12,14 @@ pub(crate) const PHASE_POLL_PERIOD: Duration = Duration::from_millis(15);
 /// A tick that is this late indicates a stall. Shorter delays are normal on a busy machine.
 pub(crate) const LATE_TICK_THRESHOLD: Duration = Duration::from_millis(40);
 
-/// A pause that clients hardly notice, and therefore the longest time for which slots should wait for a silent node
-/// in a ring change. It allows for four round trips between nodes that are 12 ms apart.
+/// A pause that clients hardly notice, and therefore the longest time for which a hand-over waits for the nodes to
+/// apply its phase. It allows for four round trips between nodes that are 12 ms apart.
 pub const BRIEF_PAUSE: Duration = Duration::from_millis(50);
+
+/// The minimum timeout of a hand-over once all nodes have applied its phase. Each new owner then exchanges several
+/// messages with every other node, so when many join at once, some message is nearly always late. If a node stalls at
+/// that stage, the pause is still shorter than a failover, and within a proxy's deadline.
+pub(crate) const APPLIED_HAND_OVER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How often the controller polls conditions for which it gets no event.
 pub(crate) const POLL_PERIOD: Duration = Duration::from_millis(100);

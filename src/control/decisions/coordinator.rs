@@ -20,12 +20,12 @@
 //! back would then only add a second pause to one that is about to end.
 
 use super::allocator::RingAllocator;
-use super::ring_follower::{RESPONSIVE_HAND_OVER_FACTOR, RingFollower};
+use super::ring_follower::RingFollower;
 use crate::change::Change;
 use crate::cluster_state::ClusterState;
 use crate::effects::{ControlEffect, EffectQueue, OverduePhase};
 use crate::state::ControlState;
-use crate::timing::{PHASE_POLL_PERIOD, POLL_PERIOD, SETTLING_TIME};
+use crate::timing::{APPLIED_HAND_OVER_TIMEOUT, PHASE_POLL_PERIOD, POLL_PERIOD, SETTLING_TIME};
 use crate::transmit::{CallAnswers, ControlCall};
 use ringcached_cluster::{
     CoordinatorInput, Member, NodeInfo, NodeState, OwnerInput, RevisionOrder, RingPhase, RingState,
@@ -247,7 +247,8 @@ impl Coordinator {
         } else if input.is_hand_over_overdue && !input.is_acknowledged {
             let limit = follower.hand_over_timeout(cluster);
             let pause = limit * (1 << self.hand_over_timeouts.min(HAND_OVER_BACKOFF_DOUBLINGS_MAX));
-            self.next_hand_over_at = now + pause;
+            // Clients get at least as much time to catch up as they have just waited.
+            self.next_hand_over_at = now + pause.max(now.since(follower.applied_at()));
             self.hand_over_timeouts += 1;
         }
         follower.queue_phase(next);
@@ -341,10 +342,11 @@ impl Coordinator {
         let wanted = rings
             .wanted_owners(&owners, |node, generation| self.has_acknowledged(node, generation));
         let is_warm = |node| cluster.members().current_info(node).is_some_and(|info| info.is_warm);
-        let factor_min = if have_all_applied { RESPONSIVE_HAND_OVER_FACTOR } else { 1 };
-        let factor = self.hand_over_retry_factor().max(factor_min);
-        let hand_over_deadline =
-            || follower.applied_at() + follower.hand_over_timeout(cluster) * factor;
+        let hand_over_deadline = || {
+            let timeout = follower.hand_over_timeout(cluster) * self.hand_over_retry_factor();
+            let timeout_min = if have_all_applied { APPLIED_HAND_OVER_TIMEOUT } else { timeout };
+            follower.applied_at() + timeout.max(timeout_min)
+        };
         CoordinatorInput {
             me,
             wanted,

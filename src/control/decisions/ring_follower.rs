@@ -19,7 +19,7 @@ use crate::cluster_state::ClusterState;
 use crate::cluster_state::lifecycle::LifecycleInput;
 use crate::effects::{ControlEffect, EffectQueue};
 use crate::state::ControlState;
-use crate::timing::{BRIEF_PAUSE, PHASE_POLL_PERIOD};
+use crate::timing::{APPLIED_HAND_OVER_TIMEOUT, BRIEF_PAUSE, PHASE_POLL_PERIOD};
 use crate::transmit::ControlReply;
 use ringcached_calls::Peers;
 use ringcached_cluster::{
@@ -36,11 +36,6 @@ use std::fmt;
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The `hand_over` timeout is this many times as long once all nodes have applied the phase. Each new owner then
-/// exchanges several messages with every other node, so when many join at once, some message is nearly always late.
-/// On a LAN, the pause still stays below the failover time, and well within a proxy's deadline.
-pub(super) const RESPONSIVE_HAND_OVER_FACTOR: u32 = 4;
 
 /// Tracks the ring phase that this node will apply next, and the remaining work of the current one.
 pub(crate) struct RingFollower {
@@ -418,7 +413,7 @@ impl RingFollower {
     pub(crate) fn is_handing_over(&self, cluster: &ClusterState) -> bool {
         let pending = self.pending_phase.as_ref().map(|pending| &pending.rings);
         let mut rings = cluster.rings().into_iter().chain(pending);
-        let timeout = || self.hand_over_timeout(cluster) * RESPONSIVE_HAND_OVER_FACTOR;
+        let timeout = || self.hand_over_timeout(cluster).max(APPLIED_HAND_OVER_TIMEOUT);
         rings.any(|rings| rings.phase.moves_primaries())
             && self.clock.now() < self.applied_at + timeout()
     }

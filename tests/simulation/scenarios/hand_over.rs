@@ -198,6 +198,29 @@ fn a_stalled_node_does_not_prolong_a_hand_over() {
     }
 }
 
+/// The coordinator has heard from the new owner in this phase, so it can't tell the stall from a late message.
+#[test]
+#[ignore = "full suite"]
+fn a_node_that_stalls_in_the_middle_of_a_hand_over_pauses_it_for_less_than_a_failover() {
+    let mut world = three_nodes(0);
+    world.has_delay_spikes = false;
+    let leader = coordinator(&world);
+    let mut phases = Phases::default();
+    world.add_node();
+    phases.step_until(&mut world, None, |world| world.nodes[3].phase == Some(RingPhase::HandOver));
+    // The new owner can't finish without this node, and tells the coordinator that it needs more time.
+    let other = (leader + 1) % 3;
+    world.set_cuts(&[(other, 3)].into());
+    let stalls_at_ms = world.now_ms() + 20;
+    phases.step_until(&mut world, None, |world| world.now_ms() >= stalls_at_ms);
+    world.stall(3, 900);
+    phases.step_until(&mut world, Some(3), |world| world.now_ms() >= stalls_at_ms + 400);
+    assert!((ROLLBACK_MS..250).contains(&phases.longest_ms), "{} ms", phases.longest_ms);
+
+    world.heal();
+    wait_until_settled(&mut world, 0, "at the end");
+}
+
 /// The node never hears of the commit, so it goes on serving slots that the others have taken from it.
 #[test]
 fn a_node_that_is_cut_off_as_a_change_commits_passes_on_its_later_writes() {
