@@ -342,7 +342,8 @@ impl ConnectionTable {
     ///
     /// A key exchange and a signature take as long as hundreds of packets, and anybody can ask for them. If they were
     /// computed on receipt, a burst of attempts would hold up the lease renewals behind it in the socket, and the
-    /// node would be fenced. So each turn begins at most one handshake, after the established links have been served.
+    /// node would be fenced. So a turn first reads the socket, and then begins at most one handshake. Later packets of
+    /// a handshake are still processed on receipt, but only [`PEER_HANDSHAKES_MAX`] can have got that far.
     #[cold]
     fn accept_next(
         &mut self,
@@ -395,8 +396,8 @@ mod tests {
         Endpoint::new(&lane.shared, lane.socket).unwrap()
     }
 
-    /// Passes the first packet of a new client to `server`.
-    fn receive_attempt(server: &mut ConnectionTable, is_closed: bool) {
+    /// Passes the first packet of a new client to `server`. Returns whether it is answered at once.
+    fn receive_attempt(server: &mut ConnectionTable, is_closed: bool) -> bool {
         let mut client = endpoint().connections;
         let now = Instant::now();
         let from = server.lane.address;
@@ -409,7 +410,8 @@ mod tests {
         assert!(quic.poll_transmit(now, 1, &mut packet).is_some());
         let bytes = BytesMut::from(&packet[..]);
         let response = &mut Vec::new();
-        server.receive(ReceivedPacket { from, local_ip: None, ecn: None, bytes, response }, now);
+        let packet = ReceivedPacket { from, local_ip: None, ecn: None, bytes, response };
+        server.receive(packet, now).is_some()
     }
 
     /// Accepts the next attempt, and returns the number of connections.
@@ -431,8 +433,15 @@ mod tests {
     #[tokio::test]
     async fn handshakes_begin_one_at_a_time_and_not_on_receipt() {
         let mut server = endpoint().connections;
-        (0..3).for_each(|_| receive_attempt(&mut server, false));
+        (0..3).for_each(|_| assert!(!receive_attempt(&mut server, false)));
         assert_eq!(server.quic.open_connections(), 0);
         assert_eq!([(); 4].map(|()| accept_next(&mut server)), [1, 2, 3, 3]);
+    }
+
+    #[tokio::test]
+    async fn attempts_in_the_backlog_count_as_handshakes() {
+        let mut server = endpoint().connections;
+        let retried = (0..100).position(|_| receive_attempt(&mut server, false));
+        assert_eq!(retried, Some(PEER_HANDSHAKES_BEFORE_RETRY));
     }
 }
