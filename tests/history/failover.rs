@@ -57,3 +57,19 @@ pub(crate) fn may_be_undone(
     };
     first < last && read.began < write.ended && disruptions.iter().any(explains)
 }
+
+/// Whether `read` may have seen an execution of `write` on another side of a partition than the one that has answered
+/// it. A primary that is cut off keeps the write that it has just executed, while the next primary executes it again.
+pub(crate) fn may_have_run_on_another_side(
+    write: &Operation,
+    read: &Operation,
+    disruptions: &[Disruption],
+) -> bool {
+    let spans_both = |disruption: &Disruption| match *disruption {
+        Disruption::Outage { .. } => false,
+        Disruption::Partition { began, ended } => {
+            began < write.ended && write.began < ended && read.began < ended
+        }
+    };
+    write.began < read.ended && disruptions.iter().any(spans_both)
+}

@@ -1,6 +1,6 @@
 //! Checks the reads of one key, where each write wrote a unique value.
 
-use crate::failover::may_be_undone;
+use crate::failover::{may_be_undone, may_have_run_on_another_side};
 use crate::running_max::RunningMax;
 use crate::{Command, Disruption, Finding, Findings, Flush, Form, Observed, Operation, Retention};
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ pub(crate) fn check(
 ) -> Findings {
     let mut register = Register::new(all, flushes, disruptions, is_fault_free, retention);
     for operation in all {
-        register.check_value(operation, flushes);
+        register.check_value(operation, flushes, disruptions);
         register.check_version(operation);
         register.check_conditional_write(operation);
     }
@@ -222,7 +222,12 @@ impl<'a> Register<'a> {
         done.before(operation.began).max(preceding.map(|_| operation.began))
     }
 
-    fn check_value(&mut self, operation: &Operation, flushes: &[Flush]) {
+    fn check_value(
+        &mut self,
+        operation: &Operation,
+        flushes: &[Flush],
+        disruptions: &[Disruption],
+    ) {
         let text = match operation.observed() {
             None | Some(Observed::NotRead) => return,
             Some(Observed::Nothing) => return self.check_miss(operation, flushes),
@@ -242,7 +247,13 @@ impl<'a> Register<'a> {
             return;
         };
         let was_refused = write.done.as_ref().is_some_and(|done| !done.wrote);
-        if was_refused || write.began > operation.ended {
+        if was_refused && may_have_run_on_another_side(write, operation, disruptions) {
+            self.report(
+                "one side has stored a value that the other refused",
+                operation,
+                Some(write),
+            );
+        } else if was_refused || write.began > operation.ended {
             self.findings.impossible.push(Finding::new("not written yet", &[operation, write]));
         }
         let stored = self.latest_start(operation, &self.stored, |_| true);

@@ -166,6 +166,23 @@ fn after_a_partition_only_final_reads_must_be_fresh() {
 }
 
 #[test]
+fn a_refused_value_may_only_be_read_during_a_partition_that_its_write_has_met() {
+    let refuse = |script: Script| script.ask(Command::Add { value: 2 }, "NOT_STORED");
+    let stored = || full("key-0").set(1);
+    let in_partition = refuse(stored().cut()).hit("2");
+    assert_eq!(in_partition.problems_despite_partition(), "");
+    assert!(in_partition.problems().contains("the other refused"));
+    for script in [
+        refuse(stored()).cut().hit("2"),
+        refuse(stored().cut()).heal().hit("2"),
+        refuse(stored().cut().hit("2")),
+        refuse(stored().outage(2)).hit("2"),
+    ] {
+        assert!(script.problems_despite_partition().contains("not written yet"));
+    }
+}
+
+#[test]
 fn writes_at_almost_the_same_time_may_win_in_either_order() {
     let script = Script { pause_ms: 10, ..full("key-0") };
     assert_eq!(script.set(1).set(2).settle().hit("1").problems_despite_partition(), "");
