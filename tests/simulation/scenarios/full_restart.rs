@@ -6,7 +6,7 @@ use crate::harness::client::Client;
 use crate::harness::conditions::Conditions;
 use crate::harness::run::{Plan, advance, ask, wait_until, wait_until_settled};
 use crate::harness::world::{World, id};
-use ringcached_cluster::RingPhase;
+use ringcached_cluster::{ReadFrom, RingPhase};
 
 /// Enough for a key in nearly every slot.
 const KEYS: usize = 800;
@@ -241,8 +241,10 @@ fn hits_of_first(world: &mut World, keys: usize) -> Vec<usize> {
 /// others. Returns the keys that have hit before, and those that hit afterwards.
 fn hits_around_a_slow_stop(seed: u64, pause_ms: u64, late_ms: u64) -> [Vec<usize>; 2] {
     const FILLER_KEYS: usize = 1200;
-    let plan =
-        Plan { nodes: MEMBERS, conditions: Conditions::Full, grace_ms: 15_000, ..Plan::DEFAULT };
+    // Otherwise a key that its primary has evicted would hit whenever the client's node may read its own replica.
+    let read_from = ReadFrom::Primary;
+    let conditions = Conditions::Full;
+    let plan = Plan { nodes: MEMBERS, conditions, read_from, grace_ms: 15_000, ..Plan::DEFAULT };
     let mut world = World::new(seed, &plan);
     wait_until_settled(&mut world, seed, "at the start");
     for key in 0..FILLER_KEYS {
