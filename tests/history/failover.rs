@@ -7,7 +7,7 @@
 //! A `set` that is wrongly executed twice also has two versions, so this module accepts them only if
 //! nothing shows that the next primary had the first one.
 
-use crate::Operation;
+use crate::{Observed, Operation};
 
 /// A fault that can keep a write from reaching the next primary. Times are on the scale of
 /// [`Operation::began`].
@@ -38,7 +38,14 @@ pub(crate) fn may_be_undone(
     all: &[Operation],
     disruptions: &[Disruption],
 ) -> bool {
-    let Some((first, last)) = read.version().zip(write.version()) else { return false };
+    // Not every reply to a write has its version, but later reads may show it.
+    let highest_read = || {
+        let reads = all.iter().filter(|other| other.observed() == read.observed());
+        reads.filter_map(Operation::version).max()
+    };
+    let is_read = matches!(read.observed(), Some(Observed::Value(_)));
+    let last = || write.version().or_else(|| is_read.then(highest_read)?);
+    let Some(first) = read.version() else { return false };
     // An acknowledged write is on every owner, and so are the receipts of the writes before it.
     let is_replicated_by = |at: u64| {
         all.iter().filter(|later| later.has_written() && later.ended < at).any(|later| {
@@ -55,21 +62,23 @@ pub(crate) fn may_be_undone(
             began < write.ended && write.began < ended && !is_replicated_by(began)
         }
     };
-    first < last && read.began < write.ended && disruptions.iter().any(explains)
+    read.began < write.ended && Some(first) < last() && disruptions.iter().any(explains)
 }
 
 /// Whether `read` may have seen an execution of `write` on another side of a partition than the one that has answered
 /// it. A primary that is cut off keeps the write that it has just executed, while the next primary executes it again.
+/// And one that rejoins gives up its unacknowledged writes, which may have been read, and sends them to the other side.
 pub(crate) fn may_have_run_on_another_side(
     write: &Operation,
     read: &Operation,
     disruptions: &[Disruption],
 ) -> bool {
-    let spans_both = |disruption: &Disruption| match *disruption {
+    let explains = |disruption: &Disruption| match *disruption {
         Disruption::Outage { .. } => false,
         Disruption::Partition { began, ended } => {
-            began < write.ended && write.began < ended && read.began < ended
+            let is_in_flight = write.began < began || read.began < write.ended;
+            is_in_flight && began < write.ended && read.began < ended
         }
     };
-    write.began < read.ended && disruptions.iter().any(spans_both)
+    write.began < read.ended && disruptions.iter().any(explains)
 }

@@ -4,8 +4,9 @@
 //! so a count tells which incarnation it belongs to. Within an incarnation every acknowledged
 //! increment counts exactly once, and an incarnation that has ended never returns.
 
+use crate::failover::may_have_run_on_another_side;
 use crate::running_max::RunningMax;
-use crate::{Command, Finding, Findings, Flush, Operation};
+use crate::{Command, Disruption, Finding, Findings, Flush, Operation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The value that an operation gives a missing counter.
@@ -56,15 +57,25 @@ struct Counter {
     created: RunningMax<u64>,
 }
 
-pub(crate) fn check(all: &[Operation], flushes: &[Flush]) -> Findings {
+pub(crate) fn check(all: &[Operation], flushes: &[Flush], disruptions: &[Disruption]) -> Findings {
     let counter = Counter::new(all, flushes);
     let mut findings = Findings::default();
     let mut returned: BTreeMap<u64, &Operation> = BTreeMap::new();
     for operation in all {
         let Some(count) = operation.count() else { continue };
         findings.checked.reads += 1;
-        if !counter.is_possible(count, operation) {
-            findings.impossible.push(Finding::new("more than was requested", &[operation]));
+        if !counter.is_possible(count, operation, 0) {
+            let is_on_both_sides = |other: &&Operation| {
+                other.is_increment()
+                    && other.has_written()
+                    && may_have_run_on_another_side(other, operation, disruptions)
+            };
+            let on_both_sides = all.iter().filter(is_on_both_sides).count() as u64;
+            if counter.is_possible(count, operation, on_both_sides) {
+                findings.violations.push(Finding::new("counted on both sides", &[operation]));
+            } else {
+                findings.impossible.push(Finding::new("more than was requested", &[operation]));
+            }
         }
         if let Some(what) = counter.staleness(count, operation) {
             findings.violations.push(Finding::new(what, &[operation]));
@@ -111,12 +122,12 @@ impl Counter {
         Self { incarnations, unknown, initial_counts, emptied, created }
     }
 
-    /// Whether a request created this incarnation, and enough increments were requested for it.
-    fn is_possible(&self, count: u64, operation: &Operation) -> bool {
+    /// Whether a request created this incarnation, and enough increments were requested for it, with `extra` more.
+    fn is_possible(&self, count: u64, operation: &Operation, extra: u64) -> bool {
         let Some(initial) = origin(count, &self.initial_counts) else { return false };
         let so_far = |began: &[u64]| began.partition_point(|&began| began < operation.ended) as u64;
         let known = self.incarnations.get(&initial).map_or(0, |known| so_far(&known.began));
-        count - initial < known + so_far(&self.unknown)
+        count - initial < known + so_far(&self.unknown) + extra
     }
 
     /// Why this count is an old one, if it is.

@@ -52,7 +52,9 @@ impl KeyHistory<'_> {
             (KeyKind::Counter, Retention::Kept) => {
                 counter::check(operations, flushes, is_fault_free)
             }
-            (KeyKind::Counter, Retention::Forgettable) => incarnation::check(operations, flushes),
+            (KeyKind::Counter, Retention::Forgettable) => {
+                incarnation::check(operations, flushes, disruptions)
+            }
             (KeyKind::Growing, _) => append::check(operations, flushes, retention),
         };
         if let Some(from) = settled_from {

@@ -20,11 +20,17 @@ impl Script {
         Self { history: History::new(0, true, conditions), key, now_ms: 0, pause_ms: 1000 }
     }
 
-    fn ask(mut self, command: Command, reply: &str) -> Self {
+    fn ask(self, command: Command, reply: &str) -> Self {
+        self.slow(command, reply, |script| script)
+    }
+
+    /// A request that is in flight during `meanwhile`.
+    fn slow(mut self, command: Command, reply: &str, meanwhile: impl FnOnce(Self) -> Self) -> Self {
         let keys = vec![self.key.to_owned()];
         let request = Request { command, keys, form: Form::Classic, ttl: 0, number: 0 };
         self.now_ms += self.pause_ms;
         let batch = self.history.begin(0, vec![request], self.now_ms);
+        self = meanwhile(self);
         self.history.end(batch, &BatchResult::Answer(format!("{reply}\r\n")), 0, self.now_ms);
         self
     }
@@ -166,19 +172,45 @@ fn after_a_partition_only_final_reads_must_be_fresh() {
 }
 
 #[test]
-fn a_refused_value_may_only_be_read_during_a_partition_that_its_write_has_met() {
-    let refuse = |script: Script| script.ask(Command::Add { value: 2 }, "NOT_STORED");
+fn another_side_may_only_have_a_refused_value_that_was_in_flight() {
+    let refuse = |script: Script, meanwhile: fn(Script) -> Script| {
+        script.slow(Command::Add { value: 2 }, "NOT_STORED", meanwhile)
+    };
     let stored = || full("key-0").set(1);
-    let in_partition = refuse(stored().cut()).hit("2");
-    assert_eq!(in_partition.problems_despite_partition(), "");
-    assert!(in_partition.problems().contains("the other refused"));
+    for script in [refuse(stored(), Script::cut).hit("2"), refuse(stored().cut(), |it| it.hit("2"))]
+    {
+        assert_eq!(script.problems_despite_partition(), "");
+        assert!(script.problems().contains("the other refused"));
+    }
     for script in [
-        refuse(stored()).cut().hit("2"),
-        refuse(stored().cut()).heal().hit("2"),
-        refuse(stored().cut().hit("2")),
-        refuse(stored().outage(2)).hit("2"),
+        refuse(stored(), |it| it).cut().hit("2"),
+        refuse(stored().cut(), |it| it).hit("2"),
+        refuse(stored(), Script::cut).heal().hit("2"),
+        refuse(stored().cut().hit("2"), |it| it),
+        refuse(stored(), |it| it.outage(2)).hit("2"),
     ] {
         assert!(script.problems_despite_partition().contains("not written yet"));
+    }
+}
+
+#[test]
+fn another_side_may_only_count_an_increment_that_was_in_flight() {
+    let first = initial_count(1);
+    let count = |script: Script, meanwhile: &dyn Fn(Script) -> Script| {
+        let command = Command::Increment { initial: Some(initial_count(2)) };
+        script.slow(command, &initial_count(2).to_string(), meanwhile)
+    };
+    let counted = || full("count-0").increment(1, first);
+    let read = |script: Script, count: u64| script.hit(&count.to_string());
+    let both = count(counted().cut(), &|it| read(it, first + 1));
+    assert_eq!(both.problems_despite_partition(), "");
+    assert!(both.problems().contains("counted on both sides"));
+    for script in [
+        count(counted(), &|it| read(it, first + 1)),
+        count(counted().cut(), &|it| read(it, first + 2)),
+        read(count(counted().cut(), &|it| it), first + 1),
+    ] {
+        assert!(script.problems_despite_partition().contains("more than was requested"));
     }
 }
 
@@ -197,6 +229,16 @@ fn a_write_that_a_failover_has_undone_gets_a_second_version() {
     assert_eq!(problems(|script| script.gets(1, 10).outage(2).set(2)), "");
     assert_eq!(problems(|script| script.outage(3).gets(1, 10)), "");
     assert_eq!(problems(|script| script.cut().gets(1, 10).set(2).heal()), "");
+}
+
+#[test]
+fn a_later_read_shows_the_second_version_of_a_write_whose_reply_has_none() {
+    let problems = |script: Script| {
+        let set = script.slow(Command::Set { value: 1 }, "STORED", |script| script.gets(1, 10));
+        set.gets(1, 20).problems()
+    };
+    assert_eq!(problems(full("key-0").cut()), "");
+    assert!(problems(full("key-0")).contains(TWO_VERSIONS));
 }
 
 #[test]
