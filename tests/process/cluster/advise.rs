@@ -36,6 +36,9 @@ fn a_full_cluster_says_what_more_memory_would_gain() {
     assert!(status.contains("% with one more node"), "{status}");
     wait_until("the metric for autoscalers asks for more nodes", || {
         client.lines(&format!("{reads}get none\r\n"));
+        // The metric is absent while a node is slow, as on a busy machine. Ask for a new report each time, because the
+        // node would only make one every ten seconds by itself.
+        output_of("advise", &cluster[2]);
         let needed = r#"ringcached_forecast_nodes_needed{hit_percent="90"}"#;
         metrics::value(&scrape(&cluster[2]), needed)
             .is_some_and(|nodes| (4.0..=6.0).contains(&nodes))
