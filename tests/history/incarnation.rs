@@ -65,9 +65,11 @@ pub(crate) fn check(all: &[Operation], flushes: &[Flush], disruptions: &[Disrupt
         let Some(count) = operation.count() else { continue };
         findings.checked.reads += 1;
         if !counter.is_possible(count, operation, 0) {
+            // Increments that were acknowledged in this incarnation have been counted already.
+            let incarnation = |count| origin(count, &counter.initial_counts);
             let is_on_both_sides = |other: &&Operation| {
                 other.is_increment()
-                    && other.has_written()
+                    && other.count().is_some_and(|theirs| incarnation(theirs) != incarnation(count))
                     && may_have_run_on_another_side(other, operation, disruptions)
             };
             let on_both_sides = all.iter().filter(is_on_both_sides).count() as u64;
