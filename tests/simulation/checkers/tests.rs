@@ -177,17 +177,18 @@ fn another_side_may_only_have_a_refused_value_that_was_in_flight() {
         script.slow(Command::Add { value: 2 }, "NOT_STORED", meanwhile)
     };
     let stored = || full("key-0").set(1);
-    for script in [refuse(stored(), Script::cut).hit("2"), refuse(stored().cut(), |it| it.hit("2"))]
+    for script in
+        [refuse(stored(), Script::cut).hit("2"), refuse(stored().cut(), |script| script.hit("2"))]
     {
         assert_eq!(script.problems_despite_partition(), "");
         assert!(script.problems().contains("the other refused"));
     }
     for script in [
-        refuse(stored(), |it| it).cut().hit("2"),
-        refuse(stored().cut(), |it| it).hit("2"),
+        refuse(stored(), |script| script).cut().hit("2"),
+        refuse(stored().cut(), |script| script).hit("2"),
         refuse(stored(), Script::cut).heal().hit("2"),
-        refuse(stored().cut().hit("2"), |it| it),
-        refuse(stored(), |it| it.outage(2)).hit("2"),
+        refuse(stored().cut().hit("2"), |script| script),
+        refuse(stored(), |script| script.outage(2)).hit("2"),
     ] {
         assert!(script.problems_despite_partition().contains("not written yet"));
     }
@@ -202,13 +203,13 @@ fn another_side_may_only_count_an_increment_that_was_in_flight() {
     };
     let counted = || full("count-0").increment(1, first);
     let read = |script: Script, count: u64| script.hit(&count.to_string());
-    let both = count(counted().cut(), &|it| read(it, first + 1));
+    let both = count(counted().cut(), &|script| read(script, first + 1));
     assert_eq!(both.problems_despite_partition(), "");
     assert!(both.problems().contains("counted on both sides"));
     for script in [
-        count(counted(), &|it| read(it, first + 1)),
-        count(counted().cut(), &|it| read(it, first + 2)),
-        read(count(counted().cut(), &|it| it), first + 1),
+        count(counted(), &|script| read(script, first + 1)),
+        count(counted().cut(), &|script| read(script, first + 2)),
+        read(count(counted().cut(), &|script| script), first + 1),
     ] {
         assert!(script.problems_despite_partition().contains("more than was requested"));
     }
