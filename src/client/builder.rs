@@ -6,7 +6,7 @@ use super::node::{ClientCredentials, ClientOptions, ClientTls, LoginSigner, Reda
 use super::request::RELATIVE_TTL_S_MAX;
 use super::topology::{DiscoveredTopology, Shards, discover};
 use super::{Client, ClientError, ClientOptionError};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::rustls::ClientConfig;
 
@@ -39,7 +39,6 @@ impl Default for ClientBuilder {
             credentials: None,
             tls: None,
             zone: None,
-            ring_seed: OnceLock::new(),
         };
         Self { nodes: Vec::new(), options }
     }

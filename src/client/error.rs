@@ -25,6 +25,10 @@ pub enum ClientError {
         /// The I/O error from the connection attempt.
         cause: Arc<io::Error>,
     },
+    /// A node does not belong to the cluster that the client has been using, for example because it has another
+    /// secret.
+    #[error("it belongs to another cluster; to switch to that one, restart the client")]
+    OtherCluster,
     /// The connection ended before the reply arrived.
     #[error("the connection ended: {0}")]
     Disconnected(Arc<io::Error>),
@@ -118,6 +122,7 @@ impl ClientError {
         match self {
             Self::TimedOut
             | Self::Unreachable { .. }
+            | Self::OtherCluster
             | Self::Disconnected(_)
             | Self::Unconfirmed(_) => false,
             Self::Refused(reply) => {

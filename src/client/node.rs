@@ -4,12 +4,11 @@ use super::ClientError;
 use super::connection::PipelinedConnection;
 use super::dial;
 use super::reply::{MetaReply, ReplyStatus, invalid_reply};
-use super::ring::parse_ring_seed;
 use bytes::BytesMut;
 use ringcached_protocol::memcache::text::operator_login;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -146,30 +145,7 @@ impl ServerNode {
 
     async fn connect(&self) -> Result<PipelinedConnection, ClientError> {
         let stream = self.open_stream().await?;
-        let connection = PipelinedConnection::start(stream, self.options.timeout);
-        // A node of another cluster may have taken over this address.
-        if self.options.ring_seed.get().is_some() {
-            let replies =
-                connection.request(1, |out| out.extend_from_slice(b"stats ring seed\r\n"));
-            self.check_seed(&replies.await?.pop().unwrap_or_default().into_statistics()?)?;
-        }
-        Ok(connection)
-    }
-
-    /// Checks that a node's reply to `stats ring seed` matches the client's cluster. If the client has no ring seed
-    /// yet, it adopts the one in this reply.
-    pub(super) fn check_seed(&self, answer: &str) -> Result<(), ClientError> {
-        let own = match parse_ring_seed(answer) {
-            Some(seed) => Some(self.options.ring_seed.get_or_init(|| seed)),
-            None => self.options.ring_seed.get(),
-        };
-        // A server that doesn't reveal its ring can't be checked, so it is accepted.
-        if answer.is_empty() || own.copied() == parse_ring_seed(answer) {
-            return Ok(());
-        }
-        let why = "it belongs to another cluster now; to use that one, restart the client";
-        let cause = io::Error::other(why).into();
-        Err(ClientError::Unreachable { address: self.address.clone(), cause })
+        Ok(PipelinedConnection::start(stream, self.options.timeout))
     }
 }
 
@@ -184,9 +160,6 @@ pub(super) struct ClientOptions {
     pub(super) tls: Option<ClientTls>,
     /// The zone whose nodes are preferred for reads.
     pub(super) zone: Option<String>,
-    /// The hash seed of the first ring that the client has read. It identifies the cluster, because it stays the same
-    /// across restarts and secret rotations.
-    pub(super) ring_seed: OnceLock<u64>,
 }
 
 /// A connection with or without TLS.

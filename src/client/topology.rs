@@ -39,6 +39,9 @@ pub(super) struct ServerList {
 }
 
 /// Queries the seeds in turn, until one reveals whether they are a cluster or independent servers.
+///
+/// A cluster of one node is only chosen if no other seed has a larger one, because it may be a misconfigured member of
+/// that.
 pub(super) async fn discover(
     seeds: &[Arc<ServerNode>],
     options: &Arc<ClientOptions>,
@@ -46,12 +49,20 @@ pub(super) async fn discover(
     let mut failure = ClientError::TimedOut;
     let until = Instant::now() + options.timeout;
     while Instant::now() < until && !failure.is_permanent() {
+        let mut lone_node = None;
         for seed in seeds {
             match discover_through(seed, seeds, options).await {
+                Ok(Some(DiscoveredTopology::Cluster(ring))) if ring.ring().nodes().len() == 1 => {
+                    lone_node = lone_node.or(Some(ring));
+                }
+                Ok(Some(DiscoveredTopology::Servers(_))) if lone_node.is_some() => {}
                 Ok(Some(found)) => return Ok(found),
                 Err(why) if !failure.is_permanent() => failure = why,
                 Ok(None) | Err(_) => {}
             }
+        }
+        if let Some(ring) = lone_node {
+            return Ok(DiscoveredTopology::Cluster(ring));
         }
         sleep(REFRESH_INTERVAL_MIN).await;
     }

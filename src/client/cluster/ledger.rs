@@ -21,7 +21,7 @@ use bincode::{BorrowDecode, Encode};
 use ringcached_delivery::{CleanupList, KeyCleanup, Orphans, PendingFlush, PendingList};
 use ringcached_protocol::item::{Key, Timestamp};
 use std::mem;
-use tracing::warn;
+use tracing::error;
 
 /// The bincode configuration. Its 16 MiB limit is far above the size of any change, and bounds what a corrupt length
 /// can allocate.
@@ -33,6 +33,8 @@ const FORMAT_VERSION: u8 = 1;
 
 /// The journal is compacted once it is this much larger than the lists that it describes.
 const JOURNAL_SLACK_BYTES: usize = 1 << 20;
+
+const OTHER_CLUSTER: &str = "it belongs to another cluster than the one that has answered";
 
 /// A client's pending cleanups, and its record of which nodes lack its writes.
 #[derive(Debug, Default)]
@@ -293,19 +295,23 @@ impl Ledger {
     /// Applies a batch from a previous process, up to the first record that can't be decoded. `shared_clock_ms` is
     /// `None` if the two processes share no clock. The batch is then treated as if it had just been written, which is
     /// safe because later timestamps only make its removals delete more items.
+    ///
+    /// Returns false if the batch has another format or belongs to another cluster, and so was ignored.
     pub(super) fn restore(
         &mut self,
         mut batch: &[u8],
         now: Timestamp,
         shared_clock_ms: Option<u64>,
-    ) {
+    ) -> bool {
         let Some(head) =
             decode::<JournalBatchHeader>(&mut batch).filter(|head| head.format == FORMAT_VERSION)
         else {
-            return warn!("ignoring saved removals that this release cannot read");
+            log_lost_state("this release cannot read it");
+            return false;
         };
         if self.cluster_seed.zip(head.cluster_seed).is_some_and(|(own, other)| own != other) {
-            return;
+            log_lost_state(OTHER_CLUSTER);
+            return false;
         }
         if self.cluster_seed.is_none() && head.cluster_seed.is_some() {
             self.cluster_seed = head.cluster_seed;
@@ -322,7 +328,7 @@ impl Ledger {
         self.clock.merge_restored(head.clock, head.now_ms, convert);
         while let Some(mut change) = decode::<LedgerChange<'_>>(&mut batch) {
             match &mut change {
-                LedgerChange::AddCleanup(_, key, _) if Key::new(key).is_err() => return,
+                LedgerChange::AddCleanup(_, key, _) if Key::new(key).is_err() => break,
                 LedgerChange::AddCleanup(_, _, cleanup) => cleanup.at_ms = convert(cleanup.at_ms),
                 LedgerChange::AddFlush(_, flush) => flush.due_ms = convert(flush.due_ms),
                 LedgerChange::PartitionSides(sides) => sides.adapt_restored(convert),
@@ -330,16 +336,18 @@ impl Ledger {
             }
             self.commit(change, now);
         }
+        true
     }
 
-    /// Records which cluster the client has reached, and drops any state that was restored for another one.
-    pub(super) fn set_cluster(&mut self, seed: u64, now: Timestamp) {
-        let before = self.cluster_seed.replace(seed);
+    /// Records which cluster the client has reached, and drops any state that was restored for another one. A
+    /// standalone node has no seed.
+    pub(super) fn set_cluster(&mut self, seed: Option<u64>, now: Timestamp) {
+        let before = mem::replace(&mut self.cluster_seed, seed);
         let Some(restored_at) = self.restored_at.take() else { return };
-        if before == Some(seed) {
+        if before == seed {
             return;
         }
-        warn!("dropping the saved removals, because they were meant for another cluster");
+        log_lost_state(OTHER_CLUSTER);
         let all = mem::take(&mut self.pending);
         let is_own = |ms| (restored_at.unix_ms() + 1..=now.unix_ms()).contains(&ms);
         for (key, cleanup) in all.cleanups().filter(|(_, cleanup)| is_own(cleanup.at_ms)) {
@@ -378,6 +386,13 @@ impl CleanupList for Ledger {
     }
 }
 
+fn log_lost_state(reason: &str) {
+    error!(
+        "dropping the state of the previous process, because {reason}. Its pending removals are lost. If you \
+         cannot accept old values in the cluster that it has used, run `ringcached flush` there"
+    );
+}
+
 fn encode(value: &impl Encode, out: &mut Vec<u8>) {
     bincode::encode_into_std_write(value, out, CODEC).expect("a vector takes all bytes");
 }
@@ -399,7 +414,7 @@ mod tests {
 
     fn journaled() -> Ledger {
         let mut ledger = Ledger::default();
-        ledger.set_cluster(1, at(0));
+        ledger.set_cluster(Some(1), at(0));
         ledger.set_journaling(true);
         assert_eq!(ledger.take_journal_update(at(0), 0), Some(JournalUpdate::Replace(Vec::new())));
         ledger
@@ -475,8 +490,8 @@ mod tests {
         let mut successor = Ledger::default();
         successor.restore(&batch(), at(2000), None);
         successor.add_to(LedgerList::Pending, b"new", KeyCleanup::removal(8, at(2001)));
-        successor.set_cluster(2, at(2002));
-        successor.restore(&batch(), at(2003), None);
+        successor.set_cluster(Some(2), at(2002));
+        assert!(!successor.restore(&batch(), at(2003), None));
         let keys: Vec<_> = successor.pending().cleanups().map(|(key, _)| key).collect();
         assert_eq!(keys, [b"new"]);
     }

@@ -1,10 +1,11 @@
 //! Moves the frames of one link between its socket and the [`Dispatch`](super::dispatch::Dispatch).
 
 use super::ClusterClient;
-use super::peer::LinkKind;
+use super::peer::{LinkKind, NodeCluster};
 use crate::ClientError;
 use crate::node::{ByteStream, ServerNode};
 use crate::reply::{MetaReply, invalid_reply};
+use crate::ring::parse_ring_seed;
 use bytes::{Buf, BytesMut};
 use ringcached_protocol::mux::{InvalidFrame, MUX_VERSION};
 use ringcached_sync::Locked;
@@ -31,16 +32,19 @@ pub(super) struct OpenLink {
 }
 
 impl OpenLink {
-    /// Connects, logs in, and makes sure that the node belongs to the client's cluster. The caller must apply a
-    /// timeout.
-    pub(super) async fn open(server: &ServerNode) -> Result<Self, ClientError> {
+    /// Connects, logs in, and asks which cluster the node belongs to, which it may not reveal to this user. The caller
+    /// must apply a timeout.
+    pub(super) async fn open(
+        server: &ServerNode,
+    ) -> Result<(Self, Option<NodeCluster>), ClientError> {
         let mut link = Self { stream: server.open_stream().await?, input: BytesMut::new() };
         let lines = format!("stats ring seed\r\nmultiplex {MUX_VERSION}\r\n");
         link.stream.write_all(lines.as_bytes()).await.map_err(ClientError::disconnected)?;
         link.stream.flush().await.map_err(ClientError::disconnected)?;
-        server.check_seed(&link.next_reply().await?.into_statistics()?)?;
+        let answer = link.next_reply().await?.into_statistics()?;
         link.next_reply().await?.into_result()?;
-        Ok(link)
+        let cluster = parse_ring_seed(&answer).map_or(NodeCluster::Standalone, NodeCluster::Seed);
+        Ok((link, (!answer.is_empty()).then_some(cluster)))
     }
 
     async fn next_reply(&mut self) -> Result<MetaReply, ClientError> {
@@ -172,6 +176,9 @@ impl LinkDriver<'_> {
         if taken.has_view_changed {
             client.0.view_changed.notify_one();
             client.0.peers_changed.notify_one();
+            if client.dispatch().peers().awaits_lookup() {
+                client.0.lookup_needed.notify_one();
+            }
         }
         Ok(taken.missing_bytes)
     }

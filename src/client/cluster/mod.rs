@@ -40,7 +40,7 @@
 //! | concern | module |
 //! |---|---|
 //! | the batches and flushes in flight, and the check of each reply | `dispatch` |
-//! | which side to use, and which node gets a request | `peers`, `hot` |
+//! | which cluster and which side to use, and which node gets a request | `peers`, `hot` |
 //! | which nodes lack this client's writes | `side` |
 //! | one node's links, clock and responsiveness | `peer` |
 //! | the state that has to outlive the process | `ledger` |
@@ -79,6 +79,7 @@ use ringcached_ring::{NodeId, Ring, ZoneId};
 use ringcached_sync::Locked;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -113,6 +114,8 @@ struct SharedClient {
     peers_changed: Notify,
     /// Wakes the task that reads the ring.
     view_changed: Notify,
+    /// Wakes the task that resolves the seeds' host names.
+    lookup_needed: Notify,
     /// Why the last attempt to reach a node has failed. A transient error doesn't replace a permanent one.
     last_error: Mutex<Option<ClientError>>,
     /// The encoded frames in which a proxy reports on itself. They are sent to each node along with the next ping.
@@ -217,11 +220,13 @@ impl ClusterClient {
             work_submitted: Notify::new(),
             peers_changed: Notify::new(),
             view_changed: Notify::new(),
+            lookup_needed: Notify::new(),
             last_error: Mutex::default(),
             report: Mutex::default(),
             ring_text: Mutex::default(),
         }));
         client.set_seeds(client.0.seeds.clone());
+        client.dispatch().set_has_unresolved_name(client.seed_names().next().is_some(), now);
         client
     }
 
@@ -309,7 +314,7 @@ impl ClusterClient {
                 let dispatch = self.dispatch();
                 let peers = dispatch.peers();
                 let is_connecting = peers.iter().any(|(_, peer)| peer.is_connecting());
-                let lacks_ring = peers.ring().is_none() && self.0.options.ring_seed.get().is_some();
+                let lacks_ring = peers.ring().is_none() && peers.ring_seed().is_some();
                 (peers.usable().next().is_some(), is_connecting, lacks_ring)
             };
             if is_usable {
@@ -437,10 +442,10 @@ impl ClusterClient {
 
     /// Replays the batches from a previous process's [journal](StateJournal). `now_ms` is the current time by the
     /// journal's clock, or `None` if that clock has restarted since.
-    pub fn replay<'a>(&self, batches: impl Iterator<Item = &'a [u8]>, now_ms: Option<u64>) {
+    pub fn replay<'a>(&self, mut batches: impl Iterator<Item = &'a [u8]>, now_ms: Option<u64>) {
         let now = self.now();
         let mut dispatch = self.dispatch();
-        batches.for_each(|batch| dispatch.restore(batch, now, now_ms));
+        batches.all(|batch| dispatch.restore(batch, now, now_ms));
         dispatch.end_restore(now);
         drop(dispatch);
         self.wake_tick_task();
@@ -457,14 +462,20 @@ impl ClusterClient {
         self.dispatch().peers().ring().map(|known| known.ring().clone())
     }
 
-    /// Routes by `ring` from now on, unless its seed shows that it belongs to another cluster.
-    fn set_ring(&self, ring: ClusterRing, text: String) {
-        let seed = ring.ring().layout().seed;
-        if *self.0.options.ring_seed.get_or_init(|| seed) == seed {
+    /// Routes by `ring` from now on, unless its seed shows that it belongs to another cluster. Returns whether it is
+    /// used.
+    fn set_ring(&self, ring: ClusterRing, text: String) -> bool {
+        let is_used = self.dispatch().set_ring(ring, self.now());
+        if is_used {
             *self.0.ring_text.locked() = text;
-            self.dispatch().set_ring(ring, self.now());
             self.0.peers_changed.notify_one();
         }
+        is_used
+    }
+
+    /// The seeds that are not IP addresses.
+    fn seed_names(&self) -> impl Iterator<Item = &String> {
+        self.0.seeds.iter().filter(|seed| seed.parse::<SocketAddr>().is_err())
     }
 
     fn set_seeds(&self, seeds: Vec<String>) {

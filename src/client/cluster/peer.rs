@@ -7,7 +7,7 @@
 
 use super::side::NodeView;
 use ringcached_protocol::item::Timestamp;
-use ringcached_protocol::mux::NodeUsage;
+use ringcached_protocol::mux::{NodeLimits, NodeUsage};
 use ringcached_ring::NodeId;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -43,6 +43,24 @@ pub enum LinkKind {
     Main,
     /// Opened on demand, for the first large value.
     Bulk,
+}
+
+/// The cluster that a node says it belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodeCluster {
+    Standalone,
+    /// The hash seed of the ring. It identifies the cluster, because it stays the same across restarts and secret
+    /// rotations.
+    Seed(u64),
+}
+
+impl NodeCluster {
+    pub(super) fn seed(self) -> Option<u64> {
+        match self {
+            Self::Standalone => None,
+            Self::Seed(seed) => Some(seed),
+        }
+    }
 }
 
 /// Refers to a request in a batch. The batch may have finished by the time the reference is used.
@@ -237,6 +255,12 @@ pub(super) struct NodePeer {
     pub(super) is_wanted: bool,
     /// Whether requests may be sent to the node. That depends on which side of a partition the client uses.
     pub(super) is_usable: bool,
+    /// What the node said when the main link was opened, if anything.
+    pub(super) cluster: Option<NodeCluster>,
+    /// The limits in the node's last hello.
+    pub(super) limits: Option<NodeLimits>,
+    /// Whether the client has chosen another cluster since the main link was opened.
+    pub(super) is_foreign: bool,
     /// When the first attempt to connect began.
     pub(super) connecting_since: Timestamp,
 }
@@ -312,6 +336,9 @@ impl NodePeer {
             main_link_state: MainLinkState::Connecting,
             is_wanted: true,
             is_usable: false,
+            cluster: None,
+            limits: None,
+            is_foreign: false,
             connecting_since: now,
         }
     }
@@ -363,11 +390,11 @@ impl NodePeer {
         !self.is_idle() && self.view().is_some_and(|view| view.is_outdated || !self.is_responsive())
     }
 
-    /// The node's latest view, unless it cannot be reached.
+    /// The node's latest view, unless it cannot be reached or belongs to another cluster.
     pub(super) fn view(&self) -> Option<&NodeView> {
         self.connected()
             .filter(|open| open.clock.is_some() && open.silence_ms < SILENCE_TIMEOUT_MS)?;
-        Some(&self.links[LinkKind::Main as usize].view)
+        (!self.is_foreign).then_some(&self.links[LinkKind::Main as usize].view)
     }
 
     /// Sets the view for the following replies on a link. A newer view from the same node also replaces the view of the
@@ -421,7 +448,7 @@ impl NodePeer {
     ) -> bool {
         let limit_ms = deadline_ms + STUCK_LINK_GRACE_MS;
         let is_silent = self.connected().is_none_or(|open| open.silence_ms > limit_ms);
-        let is_needless = !self.is_wanted && self.is_idle();
+        let is_needless = self.is_foreign || !self.is_wanted && self.is_idle();
         let link = self.link(kind);
         // Closing an idle link costs nothing, so there is no need to wait for a slow pong.
         let is_forgotten = kind == LinkKind::Bulk

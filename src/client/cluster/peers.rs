@@ -10,9 +10,16 @@
 //! spread its writes over both sides, so that neither has them all. So only the nodes of the chosen side are *usable*,
 //! and `route` picks among those. The client keeps its links to the others, and pings them to notice when their views
 //! change.
+//!
+//! The first side that is chosen also determines the client's cluster, for as long as it runs. That can't be left to
+//! the first node that answers. Suppose that C was restarted with the wrong secret, so that it never joins A and B, or
+//! serves alone. A client that adopted C's cluster would refuse A and B even after C has been repaired, and its deletes
+//! would never reach them.
 
 use super::hot::{HotReads, LikelyReplicaHits};
-use super::peer::{ConnectedNode, LinkJob, LinkKind, MainLinkState, MuxLink, NodePeer};
+use super::peer::{
+    ConnectedNode, LinkJob, LinkKind, MainLinkState, MuxLink, NodeCluster, NodePeer,
+};
 use super::side::{NodeView, PartitionSides};
 use crate::ring::ClusterRing;
 use ringcached_delivery::PeerId;
@@ -28,6 +35,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct NodePeers {
     by_number: Slab<NodePeer>,
     seeds: Vec<String>,
+    /// The ring seed of the client's cluster, once that has been chosen.
+    ring_seed: Option<u64>,
+    /// Whether a seed is a host name whose addresses have yet to be looked up.
+    has_unresolved_name: bool,
     /// `None` until a node has sent the ring, which may never happen.
     ring: Option<ClusterRing>,
     /// A view from the side of the cluster that is in use, or was last in use if none is usable now.
@@ -119,6 +130,47 @@ impl NodePeers {
         self.seeds = seeds;
     }
 
+    pub(super) fn ring_seed(&self) -> Option<u64> {
+        self.ring_seed
+    }
+
+    pub(super) fn set_has_unresolved_name(&mut self, has_unresolved_name: bool) {
+        self.has_unresolved_name = has_unresolved_name;
+    }
+
+    /// Whether the choice of a cluster is waiting for the addresses behind a seed's name.
+    pub(super) fn awaits_lookup(&self) -> bool {
+        self.has_unresolved_name && self.views().into_iter().any(|view| self.may_be_stray(view))
+    }
+
+    /// The peer that has reported this view.
+    pub(super) fn reporter_of(&self, view: &NodeView) -> Option<&NodePeer> {
+        self.iter().map(|(_, peer)| peer).find(|peer| peer.view() == Some(view))
+    }
+
+    /// Whether using this view would tie the client to a cluster of one node.
+    fn may_be_stray(&self, view: &NodeView) -> bool {
+        let has_seed = |peer: &NodePeer| peer.cluster.and_then(NodeCluster::seed).is_some();
+        self.ring_seed.is_none() && view.is_alone() && self.reporter_of(view).is_some_and(has_seed)
+    }
+
+    /// Makes this the client's cluster, and stops using the nodes of any other.
+    pub(super) fn set_ring_seed(&mut self, seed: u64) {
+        self.ring_seed = Some(seed);
+        for peer in self.iter_mut() {
+            peer.is_foreign = peer.cluster.is_some_and(|other| other != NodeCluster::Seed(seed));
+        }
+    }
+
+    /// Records which cluster a new link leads to. Returns false if that isn't the client's.
+    pub(super) fn admit_link(&mut self, peer: usize, kind: LinkKind, cluster: NodeCluster) -> bool {
+        let is_admitted = self.ring_seed.is_none_or(|own| cluster == NodeCluster::Seed(own));
+        if is_admitted && kind == LinkKind::Main {
+            self.by_number[peer].cluster = Some(cluster);
+        }
+        is_admitted
+    }
+
     pub(super) fn set_ring(&mut self, ring: ClusterRing) {
         self.ring = Some(ring);
     }
@@ -175,7 +227,8 @@ impl NodePeers {
     /// A view of the best acceptable side, or `None` if there is none yet.
     ///
     /// The client doesn't move to a minority while it is still trying an address for the first time, for up to
-    /// `search_ms`, because a majority may turn up there.
+    /// `search_ms`, because a majority may turn up there. Before it adopts a cluster of one node, which may be a
+    /// misconfigured member of a larger one, it also tries the addresses behind the seeds' names.
     pub(super) fn best_side(
         &self,
         sides: &PartitionSides,
@@ -202,8 +255,13 @@ impl NodePeers {
             peer.is_connecting() && now < peer.connecting_since.after_ms(search_ms)
         };
         let is_settled = self.side.as_ref().is_some_and(|side| side.is_on_side_of(best));
-        (best.has_majority || is_settled || !self.by_number.iter().any(is_new))
-            .then(|| best.clone())
+        let is_searching = self.by_number.iter().any(is_new);
+        let must_wait = if self.may_be_stray(best) {
+            is_searching || self.has_unresolved_name
+        } else {
+            is_searching && !best.has_majority && !is_settled
+        };
+        (!must_wait).then(|| best.clone())
     }
 
     /// Switches to `side`: marks the peers that may get requests, and sets for each link which batches may accept its

@@ -37,6 +37,7 @@ type Term = u64;
 
 /// The state of the cluster, as one node has reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub(super) struct NodeView {
     /// The node that reported this view.
     pub(super) node: u64,
@@ -49,6 +50,8 @@ pub(super) struct NodeView {
     pub(super) is_outdated: bool,
     /// Whether the node can answer reads from its replica copies, without asking the primary.
     pub(super) reads_replicas: bool,
+    /// Whether the cluster uses a strict quorum.
+    pub(super) is_strict: bool,
     /// How long a node takes to notice that it is cut off.
     pub(super) detection_ms: u64,
     /// The IDs of the nodes that serve on this side of a partition, each with its current term.
@@ -99,6 +102,11 @@ pub(super) struct PartitionSides {
 impl NodeView {
     pub(super) fn is_reporter_serving(&self) -> bool {
         self.serving.contains_key(&self.node)
+    }
+
+    /// Whether this is a cluster of one node.
+    pub(super) fn is_alone(&self) -> bool {
+        self.serving.len() == 1 && self.missing.is_empty()
     }
 
     /// All nodes in this view, whether serving or missing.

@@ -13,7 +13,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use ringcached_sync::Locked;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -100,7 +99,7 @@ impl ClusterClient {
         let mut was_reported = false;
         let address = &server.address;
         while self.with_peer(peer, |node| node.is_wanted) {
-            let why = match self.connect(&server).await {
+            let why = match self.connect(&server, peer, LinkKind::Main).await {
                 Ok(link) => {
                     if std::mem::take(&mut was_reported) {
                         info!("connected to {address} again");
@@ -117,6 +116,8 @@ impl ClusterClient {
                 }
                 Err(why) => why,
             };
+            let is_foreign = self.with_peer(peer, |node| node.is_foreign);
+            let why = if is_foreign { ClientError::OtherCluster } else { why };
             self.dispatch().link_ended(peer, LinkKind::Main, self.now());
             if self.with_peer(peer, |node| node.is_wanted)
                 && !std::mem::replace(&mut was_reported, true)
@@ -131,14 +132,19 @@ impl ClusterClient {
         peer
     }
 
-    async fn connect(&self, server: &ServerNode) -> Result<OpenLink, ClientError> {
+    async fn connect(
+        &self,
+        server: &ServerNode,
+        peer: usize,
+        kind: LinkKind,
+    ) -> Result<OpenLink, ClientError> {
         let limit = self.0.options.timeout.max(CONNECT_TIMEOUT_MIN);
         let link = timeout(limit, OpenLink::open(server)).await;
-        let link = link.unwrap_or(Err(ClientError::TimedOut))?;
-        self.0.last_error.locked().take();
-        if let Some(&seed) = self.0.options.ring_seed.get() {
-            self.dispatch().set_cluster(seed, self.now());
+        let (link, cluster) = link.unwrap_or(Err(ClientError::TimedOut))?;
+        if cluster.is_some_and(|cluster| !self.dispatch().admit_link(peer, kind, cluster)) {
+            return Err(ClientError::OtherCluster);
         }
+        self.0.last_error.locked().take();
         Ok(link)
     }
 
@@ -161,7 +167,7 @@ impl ClusterClient {
                     })
                 })
                 .await;
-                if let Ok(link) = self.connect(server).await {
+                if let Ok(link) = self.connect(server, peer, LinkKind::Bulk).await {
                     tokio::select! {
                         biased;
                         _ = link.run(self, peer, LinkKind::Bulk) => {}
@@ -233,9 +239,11 @@ impl ClusterClient {
                 let is_missing_one = peers.iter().any(|(_, node)| node.connected().is_none());
                 let is_due = is_missing_one && read_at.elapsed() >= REFRESH_PERIOD;
                 let again = if is_due { peers.metadata_peer() } else { None };
-                dispatch.ring_source().or(again.map(|node| &node.address)).cloned()
+                let source = dispatch.ring_source().or(again.map(|node| &node.address));
+                // Without a seed, the node is standalone or doesn't reveal its ring.
+                if peers.ring_seed().is_some() { source.cloned() } else { None }
             };
-            let (Some(address), Some(_)) = (source, self.0.options.ring_seed.get()) else {
+            let Some(address) = source else {
                 let _ = timeout(NODE_SEARCH_PERIOD, self.0.view_changed.notified()).await;
                 if read_at.elapsed() >= REFRESH_PERIOD / 2 {
                     last = None;
@@ -246,6 +254,10 @@ impl ClusterClient {
             last.take_if(|server| server.address != *address);
             let server = last.get_or_insert_with(|| self.server_at(&address));
             let has_ring = self.read_ring(server).await.is_some();
+            if !has_ring {
+                // Behind a name or a load balancer, the next connection may lead to a better node.
+                last = None;
+            }
             sleep(if has_ring { RING_READ_INTERVAL_MIN } else { NODE_SEARCH_PERIOD }).await;
         }
     }
@@ -253,6 +265,8 @@ impl ClusterClient {
     /// Reads the nodes' states, and the ring itself only if it has changed.
     async fn read_ring(&self, server: &Arc<ServerNode>) -> Option<()> {
         let ask = async |command| server.command(command).await.ok()?.into_statistics().ok();
+        // A node recognises a proxy's connection by this command, and doesn't count it against the limit for clients.
+        ask("stats ring seed").await?;
         let mut read = None;
         if let Some(known) = self.ring() {
             let text = ask("stats ring nodes").await?;
@@ -266,30 +280,29 @@ impl ClusterClient {
         }
         let (ring, text) = read?;
         ring.servers().next()?;
-        self.set_ring(ring, text);
-        Some(())
+        self.set_ring(ring, text).then_some(())
     }
 
     /// While no majority is usable, resolves the seeds' host names and tries all their addresses. Connecting by name
-    /// only reaches one of them, which may be in a minority.
+    /// only reaches one of them, which may be in a minority or in another cluster.
     async fn resolve_seeds(&self) {
         let seeds = &self.0.seeds;
         // An earlier call of `run` may have left some addresses.
         let mut has_added = true;
         loop {
-            sleep(NODE_SEARCH_PERIOD).await;
+            _ = timeout(NODE_SEARCH_PERIOD, self.0.lookup_needed.notified()).await;
             let is_searching = !self.dispatch().peers().uses_majority();
             if !is_searching && !has_added {
                 continue;
             }
             let mut addresses = seeds.clone();
-            for name in
-                seeds.iter().filter(|seed| is_searching && seed.parse::<SocketAddr>().is_err())
-            {
-                if let Ok(Ok(found)) = timeout(REFRESH_PERIOD, lookup_host(name)).await {
-                    addresses.extend(
-                        found.take(ADDRESSES_PER_HOST_MAX).map(|address| address.to_string()),
-                    );
+            if is_searching {
+                for name in self.seed_names() {
+                    if let Ok(Ok(found)) = timeout(REFRESH_PERIOD, lookup_host(name)).await {
+                        addresses.extend(
+                            found.take(ADDRESSES_PER_HOST_MAX).map(|address| address.to_string()),
+                        );
+                    }
                 }
             }
             let has_more = addresses.len() > seeds.len();
@@ -297,6 +310,7 @@ impl ClusterClient {
                 self.set_seeds(addresses);
             }
             has_added = has_more;
+            self.dispatch().set_has_unresolved_name(false, self.now());
             if is_searching && self.dispatch().peers().usable().next().is_some() {
                 sleep(REFRESH_PERIOD).await;
             }

@@ -121,6 +121,20 @@ fn a_node_of_another_cluster_gets_no_request() {
 
 #[test]
 #[ignore = "full suite"]
+fn a_lone_node_among_the_seeds_does_not_hide_the_cluster() {
+    let cluster = Cluster::builder().nodes(2).start();
+    let stray = Cluster::builder().nodes(1).flags("--cluster typo").start();
+    let seeds = [&stray[0], &cluster[0]].map(|node| node.address().to_string());
+    run(async {
+        let cache = Client::builder().nodes(seeds).timeout(TIMEOUT).connect().await?;
+        cache.set("k", "v", None).await?;
+        Ok(())
+    });
+    cluster[1].connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+}
+
+#[test]
+#[ignore = "full suite"]
 fn an_add_that_is_refused_until_its_timeout_is_not_unconfirmed() {
     let slow = plain_server(|_| {
         thread::sleep(Duration::from_millis(150));

@@ -47,6 +47,17 @@ fn one_of_several_servers_is_enough() {
 }
 
 #[test]
+fn a_misconfigured_node_does_not_capture_a_starting_proxy() {
+    let cluster = Cluster::builder().nodes(2).start();
+    let stray = Cluster::builder().nodes(1).flags("--cluster typo").start();
+    let servers = format!("{},{}", stray[0].address(), cluster[0].address());
+    let proxy = Proxy::builder(servers).flags("--deadline 10s").start();
+    assert_serves(&proxy);
+    proxy.wait_for_log(&format!("{}: it belongs to another cluster", stray[0].address()));
+    assert_eq!(stray[0].count("stats", "cmd_set"), 0);
+}
+
+#[test]
 fn an_address_that_is_no_node_is_named() {
     let cluster = Cluster::builder().nodes(1).start();
     let proxy = Proxy::of(&cluster);

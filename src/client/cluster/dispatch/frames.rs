@@ -199,7 +199,10 @@ impl Dispatch {
                 if kind == LinkKind::Main {
                     node.main_link_state =
                         MainLinkState::Open(Box::new(ConnectedNode::new(NodeId(id), now)));
-                    self.limits = Some(limits);
+                    node.limits = Some(limits);
+                    if !node.is_foreign {
+                        self.limits = node.limits;
+                    }
                 }
                 return Ok(false);
             }
@@ -207,7 +210,9 @@ impl Dispatch {
             MuxReply::View { is_strict, .. } => {
                 let view = decode_view(node.link(kind).view.node, reply, body)?;
                 node.set_view(kind, view.clone());
-                self.is_strict = is_strict;
+                if !node.is_foreign {
+                    self.is_strict = is_strict;
+                }
                 // The other nodes' views have probably changed too, but they only send them along with a reply.
                 let differs = |other: &&mut NodePeer| {
                     other.view().is_some_and(|other| other.serving != view.serving)
@@ -260,8 +265,8 @@ fn decode_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeVie
         has_majority,
         is_outdated,
         reads_replicas,
+        is_strict,
         detection_ms,
-        ..
     } = head
     else {
         return Err(InvalidFrame);
@@ -273,6 +278,7 @@ fn decode_view(node: u64, head: MuxReply<'_>, mut body: &[u8]) -> Result<NodeVie
         has_majority,
         is_outdated,
         reads_replicas,
+        is_strict,
         detection_ms: detection_ms.into(),
         ..NodeView::default()
     };

@@ -21,8 +21,11 @@ pub use flushes::FlushOutcome;
 pub use frames::LinkInput;
 
 use super::ledger::{JournalUpdate, Ledger, LedgerList};
-use super::peer::{LinkJob, LinkKind, MainLinkState, NodePeer, RequestRef, SentRequest};
+use super::peer::{
+    LinkJob, LinkKind, MainLinkState, NodeCluster, NodePeer, RequestRef, SentRequest,
+};
 use super::peers::NodePeers;
+use super::side::NodeView;
 use crate::ring::ClusterRing;
 use flushes::OpenFlush;
 use ringcached_delivery::{
@@ -201,16 +204,51 @@ impl Dispatch {
         self.choose_side(now);
     }
 
-    /// Routes by this ring from now on.
-    pub fn set_ring(&mut self, ring: ClusterRing, now: Timestamp) {
-        self.peers.set_ring(ring);
-        self.peers.update_wanted_peers(now);
+    /// Sets whether a seed is a host name whose addresses have not been [added](Self::set_seeds) yet.
+    pub(super) fn set_has_unresolved_name(&mut self, has_unresolved_name: bool, now: Timestamp) {
+        self.peers.set_has_unresolved_name(has_unresolved_name);
         self.choose_side(now);
     }
 
-    /// Sets the ring seed, which identifies the client's cluster. Call this before the first link is used.
-    pub fn set_cluster(&mut self, seed: u64, now: Timestamp) {
+    /// Routes by this ring from now on, unless it belongs to another cluster. Returns whether it is used.
+    pub fn set_ring(&mut self, ring: ClusterRing, now: Timestamp) -> bool {
+        let seed = ring.ring().layout().seed;
+        match self.peers.ring_seed() {
+            None => self.adopt_cluster(Some(seed), now),
+            Some(own) if own != seed => return false,
+            Some(_) => {}
+        }
+        self.peers.set_ring(ring);
+        self.peers.update_wanted_peers(now);
+        self.choose_side(now);
+        true
+    }
+
+    /// Adopts the cluster of a side that is about to be used, if the client has none yet.
+    fn adopt_cluster_of(&mut self, side: &NodeView, now: Timestamp) {
+        if self.peers.ring_seed().is_some() {
+            return;
+        }
+        let reporter = self.peers.reporter_of(side);
+        let Some(&NodePeer { cluster: Some(cluster), limits, .. }) = reporter else { return };
+        // A node of another cluster may have been the last to report these.
+        self.limits = limits;
+        self.is_strict = side.is_strict;
+        self.adopt_cluster(cluster.seed(), now);
+    }
+
+    /// A standalone node has no seed, so the client can still adopt a cluster after using one.
+    fn adopt_cluster(&mut self, seed: Option<u64>, now: Timestamp) {
         self.ledger.set_cluster(seed, now);
+        if let Some(seed) = seed {
+            self.peers.set_ring_seed(seed);
+        }
+    }
+
+    /// Records which cluster a new link leads to, before any of its input. Returns false if that isn't the client's, so
+    /// that the link has to be closed.
+    pub(super) fn admit_link(&mut self, peer: usize, kind: LinkKind, cluster: NodeCluster) -> bool {
+        self.peers.admit_link(peer, kind, cluster)
     }
 
     /// The number and the address of each peer, whose main link has to be kept open.
@@ -464,6 +502,8 @@ impl Dispatch {
         let mut lost = node.link(LinkKind::Bulk).take_all();
         if kind == LinkKind::Main {
             lost.extend(node.link(LinkKind::Main).take_all());
+            node.cluster = None;
+            node.is_foreign = false;
             if !matches!(node.main_link_state, MainLinkState::Failed) {
                 node.main_link_state = MainLinkState::Failed;
                 self.choose_side(now);
@@ -600,6 +640,10 @@ impl Dispatch {
         self.must_rechoose_side = false;
         self.side_chosen_at = now;
         let side = self.peers.best_side(self.ledger.sides(), self.policy.deadline_ms, now);
+        // This comes first, because it drops what the ledger has restored for another cluster.
+        if let Some(side) = &side {
+            self.adopt_cluster_of(side, now);
+        }
         if let Some(side) = &side
             && let Some(keys) = self.ledger.use_side(side, self.last_serial, now)
         {
@@ -644,8 +688,10 @@ impl Dispatch {
 
     /// Applies a batch of records from a previous process. `shared_clock_ms` is the time by a clock that both processes
     /// share, if there is one. Pass zero for records that [`Self::save_for_successor`] has just returned.
-    pub fn restore(&mut self, batch: &[u8], now: Timestamp, shared_clock_ms: Option<u64>) {
-        self.ledger.restore(batch, now, shared_clock_ms);
+    ///
+    /// Returns false if the batch was ignored. The later ones then have the same format and cluster, and can be skipped.
+    pub fn restore(&mut self, batch: &[u8], now: Timestamp, shared_clock_ms: Option<u64>) -> bool {
+        self.ledger.restore(batch, now, shared_clock_ms)
     }
 
     /// Chooses a side based on the restored state. Call this after the last [`Self::restore`].

@@ -65,24 +65,37 @@ impl Rig {
     }
 
     fn in_zone(zone: Option<&str>) -> Self {
-        let nodes = 5;
+        let mut rig = Self::unconnected(zone);
+        rig.set_addresses(&[]);
+        (0..rig.nodes).for_each(|node| rig.connect(node, &[0, 1, 2, 3, 4]));
+        rig
+    }
+
+    /// A new client without a ring, whose seeds are the five nodes and a stranger as peer 5. The stranger has a seed of
+    /// its own, and is the first to answer.
+    fn after_stranger(serving: &[u64]) -> Self {
+        let mut rig = Self::unconnected(None);
+        rig.dispatch.set_seeds((0..6).map(|node| format!("node-{node}:1")).collect(), rig.now);
+        assert!(rig.dispatch.admit_link(5, LinkKind::Main, NodeCluster::Seed(8)));
+        rig.connect(5, serving);
+        rig
+    }
+
+    fn unconnected(zone: Option<&str>) -> Self {
         let now = Timestamp::from_unix_ms(1_000_000);
         let zone = zone.map(ZoneId::from_name);
         let policy = DispatchPolicy { deadline_ms: DEADLINE_MS, fails_fast: true, zone };
         let dispatch = Dispatch::new(policy, 0, now);
-        let mut rig = Self {
+        Self {
             dispatch,
             now,
-            nodes,
+            nodes: 5,
             terms: [1; 16],
             reads_replicas: true,
             missing_state: MuxMemberState::Down,
             frozen: Vec::new(),
             arrived: Vec::new(),
-        };
-        rig.set_addresses(&[]);
-        (0..nodes).for_each(|node| rig.connect(node, &[0, 1, 2, 3, 4]));
-        rig
+        }
     }
 
     fn set_addresses(&mut self, seeds: &[&str]) {
@@ -822,6 +835,59 @@ fn a_node_of_another_cluster_gets_no_request() {
     rig.connect(5, &[5, 6, 7, 8, 9, 10]);
     rig.submit(SET);
     assert_eq!(rig.arrival().node, rig.owners()[0]);
+}
+
+/// The stranger has never joined, or serves alone. The previous process has left a removal for the real cluster.
+#[test]
+fn the_first_node_to_answer_does_not_decide_the_cluster() {
+    let mut old = Rig::new();
+    old.submit(SET);
+    let records = old.dispatch.save_for_successor(old.now);
+    for serving in [&[][..], &[5]] {
+        let mut rig = Rig::after_stranger(serving);
+        rig.dispatch.restore(&records, rig.now, Some(0));
+        rig.pass(DEADLINE_MS / 2);
+        assert!(rig.arrived.is_empty(), "{serving:?}");
+        assert!(rig.dispatch.admit_link(0, LinkKind::Main, NodeCluster::Seed(7)));
+        rig.connect(0, &[0, 1, 2, 3, 4]);
+        rig.pass(TICK_MS);
+        let removal = rig.arrival();
+        assert!(removal.is_removal() && removal.node == 0, "{removal:?}");
+
+        // The stranger isn't used even if it is the only node left, or connects again.
+        rig.disconnect(0);
+        (1..5).for_each(|node| rig.disconnect(node));
+        assert_eq!(rig.dispatch.peers().usable().count(), 0);
+        assert!(rig.dispatch.should_close(5, LinkKind::Main, rig.now));
+        rig.disconnect(5);
+        assert!(!rig.dispatch.admit_link(5, LinkKind::Main, NodeCluster::Seed(8)));
+        assert!(!rig.dispatch.admit_link(5, LinkKind::Main, NodeCluster::Standalone));
+    }
+}
+
+#[test]
+fn a_cluster_of_one_is_not_adopted_before_the_name_that_led_to_it_is_resolved() {
+    let mut rig = Rig::unconnected(None);
+    rig.dispatch.set_seeds(vec!["cache:1".into()], rig.now);
+    rig.dispatch.set_has_unresolved_name(true, rig.now);
+    assert!(rig.dispatch.admit_link(0, LinkKind::Main, NodeCluster::Seed(8)));
+    rig.greet_as(0, 5, LinkKind::Main);
+    rig.tell_view(0, &[5]);
+    assert!(rig.dispatch.peers().awaits_lookup());
+
+    rig.dispatch.set_seeds(vec!["cache:1".into(), "node-1:1".into()], rig.now);
+    rig.dispatch.set_has_unresolved_name(false, rig.now);
+    assert!(rig.dispatch.admit_link(1, LinkKind::Main, NodeCluster::Seed(7)));
+    rig.connect(1, &[0, 1, 2, 3, 4]);
+    assert_eq!(rig.dispatch.peers().ring_seed(), Some(7));
+}
+
+#[test]
+fn a_cluster_of_one_is_used_once_the_other_seeds_have_failed() {
+    let mut rig = Rig::after_stranger(&[5]);
+    (0..5).for_each(|node| rig.disconnect(node));
+    assert_eq!(rig.execute(SET, Outcome::Stored), 5);
+    assert_eq!(rig.dispatch.peers().ring_seed(), Some(8));
 }
 
 #[test]
