@@ -96,12 +96,13 @@ impl ClusterClient {
     /// Keeps reconnecting to a peer until it is no longer wanted.
     async fn maintain_link(self, peer: usize, server: Arc<ServerNode>) -> usize {
         let [mut pause, longest] = RECONNECT_BACKOFF;
-        let mut was_reported = false;
+        // The last error that was logged during this outage.
+        let mut reported = None;
         let address = &server.address;
         while self.with_peer(peer, |node| node.is_wanted) {
             let why = match self.connect(&server, peer, LinkKind::Main).await {
                 Ok(link) => {
-                    if std::mem::take(&mut was_reported) {
+                    if reported.take().is_some() {
                         info!("connected to {address} again");
                     }
                     pause = RECONNECT_BACKOFF[0];
@@ -119,12 +120,16 @@ impl ClusterClient {
             let is_foreign = self.with_peer(peer, |node| node.is_foreign);
             let why = if is_foreign { ClientError::OtherCluster } else { why };
             self.dispatch().link_ended(peer, LinkKind::Main, self.now());
-            if self.with_peer(peer, |node| node.is_wanted)
-                && !std::mem::replace(&mut was_reported, true)
-            {
-                warn!("cannot use the node at {address}: {why}");
-            }
             let is_permanent = why.is_permanent();
+            // An outage usually begins with a closed connection. If the node comes back and refuses this client, the
+            // operator has to hear of that too.
+            let message = why.to_string();
+            let is_refusal = is_permanent || matches!(why, ClientError::OtherCluster);
+            let is_news = reported.as_ref().is_none_or(|last| is_refusal && *last != message);
+            if is_news && self.with_peer(peer, |node| node.is_wanted) {
+                warn!("cannot use the node at {address}: {message}");
+                reported = Some(message);
+            }
             self.record_error(why);
             sleep(if is_permanent { RECONNECT_DELAY_AFTER_REFUSAL } else { pause }).await;
             pause = (2 * pause).min(longest);

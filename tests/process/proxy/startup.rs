@@ -101,6 +101,26 @@ fn the_proxy_logs_in_over_tls_and_names_what_is_missing() {
 }
 
 #[test]
+#[ignore = "full suite"]
+fn a_node_that_returns_with_an_unknown_certificate_is_named_in_the_log() {
+    let folder = Folder::new();
+    let [old, new] = ["old", "new"].map(|name| self_signed(&folder, name, "127.0.0.1"));
+    let ports = Ports::reserve();
+    let start = |(cert, key): &(String, String)| {
+        let tls = format!("-Z --tls-cert {cert} --tls-key {key}");
+        Node::builder().standalone().threads(1).port(ports.nth(0)).flags(&tls).start()
+    };
+    let node = start(&old);
+    let address = node.address();
+    let proxy = Proxy::builder(address).flags(&format!("--ca {}", old.0)).start();
+    assert_serves(&proxy);
+    node.stop();
+    proxy.wait_for_log(&format!("cannot use the node at {address}"));
+    let _node = start(&new);
+    proxy.wait_for_log(&format!("cannot use the node at {address}: TLS: invalid peer certificate"));
+}
+
+#[test]
 fn the_proxy_presents_a_client_certificate() {
     let folder = Folder::new();
     let (cert, key) = self_signed(&folder, "node", "127.0.0.1");
