@@ -169,7 +169,9 @@ impl FileHeader {
     pub(super) fn from_bytes(bytes: &[u8]) -> Result<Self, ReadError> {
         let magic = &bytes[..bytes.len().min(MAGIC.len())];
         if !MAGIC.starts_with(magic) {
-            return Err(ReadError::NotAWarmFile);
+            // A power cut or a bad disk may leave zeros.
+            let is_blank = bytes.iter().all(|&byte| byte == 0);
+            return Err(if is_blank { ReadError::Damaged } else { ReadError::NotAWarmFile });
         }
         let mut rest = bytes.get(MAGIC.len()..).ok_or(ReadError::Truncated)?;
         let format = read_u32(&mut rest).ok_or(ReadError::Truncated)?;
@@ -402,6 +404,7 @@ mod tests {
             });
         }
         assert!(matches!(FileHeader::from_bytes(b"root:x:0:0"), Err(ReadError::NotAWarmFile)));
+        assert!(matches!(FileHeader::from_bytes(&[0; HEADER_BYTES]), Err(ReadError::Damaged)));
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(crate) struct LoadedState {
     pub(crate) cluster: SavedClusterState,
     /// The encoded removals that the last process has left pending.
     pub(crate) removals: Vec<u8>,
-    /// The file to discard before the node serves. `None` if no warm file will be written at shutdown.
+    /// The file to discard before the node serves. `None` if the node has no warm file configured.
     pub(crate) consumed_file: Option<ConsumedFile>,
     /// The log line about the file.
     pub(crate) summary: String,
@@ -171,7 +171,8 @@ impl WarmRestart {
     /// node, the store is empty.
     ///
     /// # Errors
-    /// If the draft can't be created or locked, so that no warm file could be written at shutdown.
+    /// If no warm file could be written at shutdown, because the draft can't be created or locked, or another kind of
+    /// file is in the way.
     pub(crate) fn load(
         file: WarmFile,
         layout: &Layout,
@@ -201,21 +202,20 @@ impl WarmRestart {
         });
         let is_refused = outcome.is_err();
         let (summary, disposal) = match outcome {
-            Ok(summary) => (summary, Some(FileDisposal::Remove)),
+            Ok(summary) => (summary, FileDisposal::Remove),
+            // Running without a warm file would go unnoticed until a restart of all nodes loses the cache.
             Err(why @ ReadError::NotAWarmFile) => {
-                let end = "leaving it untouched, so this node will not write a warm file";
-                (format!("warm file {shown} refused: {why}; {end}"), None)
+                return Err(io::Error::other(format!("{why}; remove it, or choose another path")));
             }
             Err(why) => {
                 // The store may contain items from before the error, so it is discarded.
                 loaded.store = empty();
                 let renamed = with_suffix(&path, REFUSED_SUFFIX);
                 let end = format!("the node starts empty, and renames it to {}", renamed.display());
-                (format!("warm file {shown} refused: {why}; {end}"), Some(FileDisposal::Rename))
+                (format!("warm file {shown} refused: {why}; {end}"), FileDisposal::Rename)
             }
         };
-        let consumed_file =
-            disposal.map(|disposal| ConsumedFile { warm: Self { path, origin, draft }, disposal });
+        let consumed_file = Some(ConsumedFile { warm: Self { path, origin, draft }, disposal });
         Ok(LoadedState { consumed_file, summary, is_refused, ..loaded })
     }
 

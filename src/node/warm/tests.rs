@@ -611,20 +611,15 @@ fn a_refused_file_is_renamed() {
 }
 
 #[test]
-fn a_file_of_another_kind_is_left_as_it_is() {
+fn a_file_of_another_kind_is_left_as_it_is_and_prevents_the_start() {
     let folder = Folder::new();
     fs::write(folder.file(), "somebody's notes").unwrap();
-    let begun = folder.begin().unwrap();
-    assert!(
-        begun.summary.contains("it is not a warm file; leaving it untouched"),
-        "{}",
-        begun.summary
-    );
-    assert!(begun.consumed_file.is_none());
+    let why = folder.begin().unwrap_err().to_string();
+    assert_eq!(why, "it is not a warm file; remove it, or choose another path");
     assert_eq!(folder.names(), ["memory"]);
     fs::remove_file(folder.file()).unwrap();
     fs::create_dir(folder.file()).unwrap();
-    assert!(folder.begin().unwrap().consumed_file.is_none(), "a folder");
+    assert!(folder.begin().is_err(), "a folder");
 }
 
 #[test]

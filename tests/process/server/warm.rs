@@ -82,7 +82,11 @@ fn a_damaged_file_is_refused_with_a_reason() {
     let whole = fs::read(&file).unwrap();
     let mut changed = whole.clone();
     changed[whole.len() / 2 + 20] ^= 4;
-    for (bytes, reason) in [(&changed[..], "it is damaged"), (&whole[..70], "it is truncated")] {
+    for (bytes, reason) in [
+        (&changed[..], "it is damaged"),
+        (&[0; 4096], "it is damaged"),
+        (&whole[..70], "it is truncated"),
+    ] {
         fs::write(&file, bytes).unwrap();
         let node = Node::builder().warm_file(&file).start();
         let log = node.wait_for_log(&format!("warm file {} refused: {reason}", file.display()));
@@ -92,10 +96,8 @@ fn a_damaged_file_is_refused_with_a_reason() {
         drop(node);
     }
     fs::write(&file, "notes").unwrap();
-    let node = Node::builder().warm_file(&file).start();
-    node.wait_for_log("refused: it is not a warm file");
-    node.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    node.stop();
+    let (status, log) = Node::builder().warm_file(&file).spawn().end();
+    assert!(status.code() == Some(1) && log.contains("it is not a warm file"), "{status}: {log}");
     assert_eq!(fs::read(&file).unwrap(), b"notes");
 }
 
