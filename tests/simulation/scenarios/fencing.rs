@@ -119,6 +119,25 @@ fn a_node_that_is_cut_off_has_stopped_answering_before_the_others_go_on() {
     }
 }
 
+/// Its watchers keep hearing from it, as they do when a firewall only drops incoming packets.
+#[test]
+fn a_node_that_can_send_but_not_receive_is_fenced() {
+    /// It sends two more renewals before it notices.
+    const DEAF_FAILOVER_MS_MAX: u64 = FAILOVER_MS_MAX + 100;
+    for (seed, owners) in [(1, [1, 2]), (2, [2, 1]), (3, [1, 3])] {
+        let mut world = calm_world(seed, &Plan { nodes: 5, ..THREE });
+        let key = key_owned_by(&world, owners[0], owners[1]);
+        ask(&mut world, &mut Client::new(0), &format!("set {key} 0 0 3\r\nold\r\n"));
+        for other in [0, 2, 3, 4] {
+            world.cut(other, 1);
+        }
+        let (answer, took_ms) = timed(&mut world, 0, &format!("set {key} 0 0 3\r\nnew\r\n"));
+        assert_eq!(answer, "STORED\r\n");
+        assert!(took_ms <= DEAF_FAILOVER_MS_MAX, "{owners:?}: {took_ms} ms");
+        assert_eq!(Client::new(1).begin(&mut world, &format!("get {key}\r\n")), None);
+    }
+}
+
 #[test]
 #[ignore = "full suite"]
 fn a_flush_waits_a_quarter_of_a_second_for_a_frozen_node() {

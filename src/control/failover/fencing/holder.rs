@@ -11,6 +11,11 @@
 //!
 //! A node that must not be fenced, because no other nodes could take over its slots, has a version without watchers.
 //! Its lease never expires.
+//!
+//! A watcher can't tell whether its grants arrive. If a firewall lets A send but not receive, A's lease expires, yet
+//! each renewal that it sends would postpone its fence. So A stops renewing once both watchers have left it without an
+//! answer, until it gets any fencing message. If only a few messages were lost, that is the watcher's roll call at the
+//! latest.
 
 use super::duration::AdaptiveLeaseDuration;
 use super::{FencingContext, FencingOutput, WatcherPair};
@@ -46,7 +51,7 @@ pub(crate) struct HeldWatcherLease {
     /// When the lease expires. `NO_EXPIRY` if this node cannot be fenced.
     expires_at: Timestamp,
     renew_at: Timestamp,
-    is_renewal_pending: bool,
+    unanswered: UnansweredRenewals,
     /// Whether a watcher has refused this version. The lease then depends on the other one alone, so the node
     /// starts a new version.
     is_version_refused: bool,
@@ -56,6 +61,16 @@ pub(crate) struct HeldWatcherLease {
     was_stalled_at_expiry: bool,
     /// Grants for renewals sent up to this time are ignored, because the clock may have stood still since.
     ignore_grants_until: Timestamp,
+}
+
+/// Which renewals have been sent since the last grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum UnansweredRenewals {
+    None,
+    /// At least one, so the next goes to both watchers.
+    Some,
+    /// Both watchers have been asked, and no fencing message has arrived since.
+    Both,
 }
 
 /// A previous version that its watchers may still fence.
@@ -79,7 +94,7 @@ impl HeldWatcherLease {
             granted_until: Timestamp::default(),
             expires_at: NO_EXPIRY,
             renew_at: Timestamp::default(),
-            is_renewal_pending: false,
+            unanswered: UnansweredRenewals::None,
             is_version_refused: false,
             expired_since: None,
             was_stalled_at_expiry: false,
@@ -199,12 +214,19 @@ impl HeldWatcherLease {
         self.expires_at = self.expires_at.min(now + self.duration());
         self.granted_until = Timestamp::default();
         self.renew_at = now;
-        self.is_renewal_pending = false;
+        self.unanswered = UnansweredRenewals::None;
         self.is_version_refused = false;
     }
 
     fn renew(&mut self, facts: &impl FencingContext, now: Timestamp, out: &mut FencingOutput) {
-        let is_repeated = std::mem::replace(&mut self.is_renewal_pending, true);
+        // The timer keeps running without renewals, because it also measures this node's stalls.
+        self.renew_at = now.next_aligned_tick(self.duration() / RENEWALS_PER_LEASE);
+        if self.is_waiting_for_any_message() {
+            return;
+        }
+        let is_repeated = self.unanswered != UnansweredRenewals::None;
+        self.unanswered =
+            if is_repeated { UnansweredRenewals::Both } else { UnansweredRenewals::Some };
         let watchers = self.watchers.iter().flatten().take(if is_repeated { 2 } else { 1 });
         let mut receivers: BTreeSet<NodeId> = watchers.map(|watcher| watcher.node).collect();
         if let Some(open) = &self.previous_version {
@@ -231,7 +253,22 @@ impl HeldWatcherLease {
             duration_ms: duration.as_millis() as u32,
         };
         out.messages.extend(receivers.into_iter().map(|to| (to, FencingMessage::Renew(renewal))));
-        self.renew_at = now.next_aligned_tick(self.duration() / RENEWALS_PER_LEASE);
+    }
+
+    /// Whether this node has stopped renewing, because it may be unable to receive. It never does so before a watcher
+    /// has granted this version, because no roll call would follow, nor while the previous version is open.
+    fn is_waiting_for_any_message(&self) -> bool {
+        self.unanswered == UnansweredRenewals::Both
+            && self.granted_until != Timestamp::default()
+            && self.previous_version.is_none()
+    }
+
+    /// Records that a fencing message has arrived, so this node can receive. The next renewal still waits for the
+    /// timer, because otherwise each refusal would cause another one at once.
+    pub(super) fn record_message(&mut self) {
+        if self.unanswered == UnansweredRenewals::Both {
+            self.unanswered = UnansweredRenewals::Some;
+        }
     }
 
     pub(super) fn handle_answer(&mut self, from: NodeId, answer: RenewalAnswer, now: Timestamp) {
@@ -249,7 +286,7 @@ impl HeldWatcherLease {
             } else if until > self.granted_until {
                 watchers.sort_by_key(|&watcher| watcher != sender);
                 self.granted_until = until;
-                self.is_renewal_pending = false;
+                self.unanswered = UnansweredRenewals::None;
                 self.duration.record_delay(requested_at, now);
             }
         }

@@ -120,6 +120,7 @@ impl Fencing {
         out: &mut FencingOutput,
     ) {
         let Some(generation) = facts.live_generation(from) else { return };
+        self.lease.record_message();
         match message {
             FencingMessage::Renew(renewal) if renewal.generation == generation => {
                 self.watcher.handle_renewal(from, renewal, facts, now, out);
