@@ -144,12 +144,16 @@ impl StateFile {
         let is_same_boot = self.boot_id_hash != 0 && bytes.starts_with(&self.header());
         bytes.drain(..HEADER_BYTES);
         let saved = SavedBatches { bytes, is_same_boot };
-        let intact: usize = saved.iter().map(|records| BATCH_HEAD_BYTES + records.len()).sum();
-        if intact < saved.bytes.len() {
+        let ignored = saved.ignored_bytes().len();
+        if saved.has_lost_batches() {
+            error!(
+                "the last {ignored} bytes of the state file {path} are damaged, so their pending removals are lost. \
+                 If you cannot accept old values, run `ringcached flush`"
+            );
+        } else if ignored > 0 {
             warn!(
-                "ignoring the last {} bytes of the state file {path}. That is harmless after a crash of the \
-                 proxy, but after a machine crash, pending removals may be lost",
-                saved.bytes.len() - intact
+                "ignoring an incomplete write of {ignored} bytes at the end of the state file {path}. That is \
+                 harmless if the proxy has crashed"
             );
         }
         Ok(saved)
@@ -246,6 +250,23 @@ impl SavedBatches {
                 records
             })
         })
+    }
+
+    /// What follows the last intact batch.
+    fn ignored_bytes(&self) -> &[u8] {
+        &self.bytes[self.iter().map(|records| BATCH_HEAD_BYTES + records.len()).sum()..]
+    }
+
+    /// Whether more is missing than a crash of the proxy explains. That can only cut the last batch short, whereas a
+    /// crash of the machine can cut the file anywhere.
+    fn has_lost_batches(&self) -> bool {
+        let rest = self.ignored_bytes();
+        let is_cut_short = rest.first_chunk().is_none_or(|length| {
+            let batch_bytes = BATCH_HEAD_BYTES as u64 + u64::from(u32::from_le_bytes(*length));
+            (rest.len() as u64 + 1..=FILE_BYTES_MAX).contains(&batch_bytes)
+        });
+        let is_harmless = rest.is_empty() || is_cut_short && self.is_same_boot;
+        !is_harmless
     }
 }
 
@@ -351,6 +372,25 @@ mod tests {
                 fs::write(&path, bytes).unwrap();
                 assert_eq!(batches(&file), ["one"]);
             }
+        }
+    }
+
+    #[test]
+    fn only_a_torn_batch_without_a_reboot_is_harmless() {
+        let (_folder, path, mut file) = new_file();
+        file.boot_id_hash = 1;
+        file.append(b"one");
+        file.append(b"two");
+        let whole = fs::read(&path).unwrap();
+        let torn = &whole[..whole.len() - 1];
+        let mut damaged = whole.clone();
+        damaged[HEADER_BYTES + BATCH_HEAD_BYTES] ^= 1;
+        for (bytes, boot, is_loss) in
+            [(&whole[..], 2, false), (torn, 1, false), (torn, 2, true), (&damaged, 1, true)]
+        {
+            fs::write(&path, bytes).unwrap();
+            file.boot_id_hash = boot;
+            assert_eq!(file.read().unwrap().has_lost_batches(), is_loss, "{bytes:?}, boot {boot}");
         }
     }
 
