@@ -12,6 +12,7 @@ mod serving;
 mod session;
 mod stalls;
 mod state_file;
+mod state_writer;
 mod stats;
 mod thread;
 mod upgrade;

@@ -1,11 +1,12 @@
 //! Starts and stops the threads of a proxy.
 
 use crate::latency::{LatencyTotals, ProxySlowLog, ThreadLatencies};
-use crate::state_file::{StateFile, StateFileHealth};
+use crate::state_file::StateFile;
+use crate::state_writer::{StateFileHealth, StateWriter, journal_clock_ms};
 use crate::stats::{self, RecentStats};
 use crate::thread::{ProxySessionFactory, ProxyThread};
 use ringcached_access::Users;
-use ringcached_client::internal::{ClusterClient, StateJournal};
+use ringcached_client::internal::ClusterClient;
 use ringcached_client::{ClientBuilder, ClientError};
 use ringcached_connections::{
     ClientTimeouts, Clients, ClientsConfig, ConnectionEvent, ConnectionRegistry, ConnectionStats,
@@ -132,14 +133,20 @@ impl Proxy {
     /// If the file cannot be read, or is not a state file.
     pub fn load_state(&self, file: &StateFile) -> io::Result<()> {
         let saved = file.read()?;
-        self.0.client.replay(saved.iter(), saved.is_same_boot.then(|| file.now_ms()));
+        self.0.client.replay(saved.iter(), saved.is_same_boot.then(journal_clock_ms));
         Ok(())
     }
 
     /// Persists pending removals to this file from now on. Any previous process must have retired.
-    pub fn persist_state_to(&self, file: StateFile) {
-        _ = self.0.state_file_health.set(file.health());
-        self.0.client.set_journal(Some(Box::new(file)));
+    ///
+    /// # Errors
+    /// If a thread cannot be started.
+    pub fn persist_state_to(&self, file: StateFile) -> io::Result<()> {
+        // A request that is held up by one write keeps half of its deadline.
+        let writer = StateWriter::start(file, self.0.config.deadline / 2)?;
+        _ = self.0.state_file_health.set(writer.health());
+        self.0.client.set_journal(Some(Box::new(writer)));
+        Ok(())
     }
 
     /// Serves the applications that connect to these listeners.
@@ -227,6 +234,7 @@ impl ServingProxy {
         // Saving fails the writes that are still in flight, so that their keys become pending removals and reach the
         // state file.
         _ = client.save();
+        client.repair_journal();
         let left = client.status().pending_removals;
         let is_saved =
             self.proxy.0.state_file_health.get().is_some_and(|health| health.is_complete());

@@ -16,7 +16,6 @@
 //! Nothing is synced, because the kernel keeps what a crashed process has written, and a sync before each reply
 //! would be too slow. While nothing is pending, there is no file.
 
-use ringcached_client::internal::StateJournal;
 use rustix::fs::{Mode, OFlags};
 use rustix::process::geteuid;
 use std::fs::{self, File, TryLockError};
@@ -24,10 +23,7 @@ use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use tracing::{error, info, warn};
+use tracing::{error, warn};
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAGIC: &[u8] = b"ringcached proxy state\n";
@@ -53,15 +49,6 @@ pub struct StateFile {
     boot_id_hash: u64,
     /// The file and the end of its last batch, once this process has written it.
     open_file: Option<(File, u64)>,
-    health: Arc<StateFileHealth>,
-}
-
-/// The write errors of a state file, shared with the metrics.
-#[derive(Debug, Default)]
-pub(crate) struct StateFileHealth {
-    error_count: AtomicU64,
-    /// Whether a write has failed since the last snapshot.
-    is_incomplete: AtomicBool,
 }
 
 /// The batches of records that an earlier process left in a state file.
@@ -92,14 +79,7 @@ impl StateFile {
             TryLockError::Error(why) => why,
         })?;
         let boot_id_hash = ringcached_os::boot_id().map_or(0, |id| xxh3_64(id.as_bytes()));
-        Ok(Self {
-            path: path.to_owned(),
-            lock,
-            is_lock_inherited,
-            boot_id_hash,
-            open_file: None,
-            health: Arc::default(),
-        })
+        Ok(Self { path: path.to_owned(), lock, is_lock_inherited, boot_id_hash, open_file: None })
     }
 
     /// Returns a duplicate of the lock's descriptor. Passing it to a successor leaves no moment at which a third
@@ -111,8 +91,8 @@ impl StateFile {
         self.lock.try_clone().map(OwnedFd::from)
     }
 
-    pub(crate) fn health(&self) -> Arc<StateFileHealth> {
-        Arc::clone(&self.health)
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Reads the batches that an earlier process left. A damaged file is not an error, because it must not keep the
@@ -163,15 +143,17 @@ impl StateFile {
         [MAGIC, &[FORMAT_VERSION], &self.boot_id_hash.to_le_bytes()].concat()
     }
 
-    fn try_append(&mut self, records: &[u8]) -> io::Result<()> {
-        let Some((file, end)) = &mut self.open_file else { return self.try_replace(records) };
+    /// Adds a batch of records.
+    pub(crate) fn append(&mut self, records: &[u8]) -> io::Result<()> {
+        let Some((file, end)) = &mut self.open_file else { return self.replace(records) };
         // Truncate a partial write. The records contain keys that applications have chosen, so no part of them may
         // remain after the last batch.
         *end = write_batch(file, *end, records).inspect_err(|_| _ = file.set_len(*end))?;
         Ok(())
     }
 
-    fn try_replace(&mut self, records: &[u8]) -> io::Result<()> {
+    /// Replaces the file with this batch of records, or removes it if there are none.
+    pub(crate) fn replace(&mut self, records: &[u8]) -> io::Result<()> {
         if records.is_empty() {
             remove_if_present(&self.path)?;
             self.open_file = None;
@@ -188,52 +170,6 @@ impl StateFile {
         let end = write().inspect_err(|_| _ = fs::remove_file(&draft))?;
         self.open_file = Some((file, end));
         Ok(())
-    }
-
-    fn record_error(&self, why: &io::Error) {
-        self.health.error_count.fetch_add(1, Relaxed);
-        if !self.health.is_incomplete.swap(true, Relaxed) {
-            error!(
-                "cannot write the state file {}: {why}. The proxy keeps serving, but a crash would now lose pending \
-                 removals",
-                self.path.display()
-            );
-        }
-    }
-}
-
-impl StateJournal for StateFile {
-    fn now_ms(&self) -> u64 {
-        ringcached_os::since_boot().as_millis() as u64
-    }
-
-    fn is_complete(&self) -> bool {
-        self.health.is_complete()
-    }
-
-    fn append(&mut self, records: &[u8]) {
-        if let Err(why) = self.try_append(records) {
-            self.record_error(&why);
-        }
-    }
-
-    fn replace(&mut self, records: &[u8]) {
-        if let Err(why) = self.try_replace(records) {
-            self.record_error(&why);
-        } else if self.health.is_incomplete.swap(false, Relaxed) {
-            info!("the state file {} is up to date again", self.path.display());
-        }
-    }
-}
-
-impl StateFileHealth {
-    pub(crate) fn error_count(&self) -> u64 {
-        self.error_count.load(Relaxed)
-    }
-
-    /// Whether the file is up to date, because no write has failed since the last snapshot.
-    pub(crate) fn is_complete(&self) -> bool {
-        !self.is_incomplete.load(Relaxed)
     }
 }
 
@@ -335,7 +271,7 @@ mod tests {
     #[test]
     fn the_bytes_of_a_state_file_never_change() {
         let (_folder, path, mut file) = new_file();
-        file.append(b"one");
+        file.append(b"one").unwrap();
         let golden = [
             &b"ringcached proxy state\n\x01"[..],
             &file.boot_id_hash.to_le_bytes(),
@@ -347,23 +283,23 @@ mod tests {
     #[test]
     fn a_snapshot_replaces_the_batches_before_it() {
         let (_folder, path, mut file) = new_file();
-        file.append(b"one");
-        file.append(b"two");
+        file.append(b"one").unwrap();
+        file.append(b"two").unwrap();
         assert_eq!(batches(&file), ["one", "two"]);
-        file.replace(b"both");
-        file.append(b"three");
+        file.replace(b"both").unwrap();
+        file.append(b"three").unwrap();
         assert_eq!(batches(&file), ["both", "three"]);
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
-        file.replace(b"");
+        file.replace(b"").unwrap();
         assert!(!path.exists());
     }
 
     #[test]
     fn a_torn_or_damaged_batch_ends_the_file() {
         let (_folder, path, mut file) = new_file();
-        file.append(b"one");
+        file.append(b"one").unwrap();
         let intact = fs::read(&path).unwrap().len();
-        file.append(b"two");
+        file.append(b"two").unwrap();
         let whole = fs::read(&path).unwrap();
         for at in intact..whole.len() {
             let mut damaged = whole.clone();
@@ -379,8 +315,8 @@ mod tests {
     fn only_a_torn_batch_without_a_reboot_is_harmless() {
         let (_folder, path, mut file) = new_file();
         file.boot_id_hash = 1;
-        file.append(b"one");
-        file.append(b"two");
+        file.append(b"one").unwrap();
+        file.append(b"two").unwrap();
         let whole = fs::read(&path).unwrap();
         let torn = &whole[..whole.len() - 1];
         let mut damaged = whole.clone();
@@ -397,7 +333,7 @@ mod tests {
     #[test]
     fn only_a_file_of_another_kind_is_an_error() {
         let (_folder, path, mut file) = new_file();
-        file.append(b"one");
+        file.append(b"one").unwrap();
         let mut other_version = fs::read(&path).unwrap();
         other_version[MAGIC.len()] += 1;
         for bytes in [&other_version[..], MAGIC, &[0; 100], b""] {
@@ -413,7 +349,7 @@ mod tests {
         let (_folder, _, mut file) = new_file();
         for (written, read, is_same) in [(1, 1, true), (1, 2, false), (0, 0, false)] {
             file.boot_id_hash = written;
-            file.replace(b"one");
+            file.replace(b"one").unwrap();
             file.boot_id_hash = read;
             assert_eq!(file.read().unwrap().is_same_boot, is_same);
         }
@@ -429,7 +365,7 @@ mod tests {
         }
         assert!(file.read().is_err());
         assert!(StateFile::open(&folder.path().join("other"), None).is_err());
-        file.append(b"one");
+        file.append(b"one").unwrap();
         assert!(!path.is_symlink() && fs::read(&target).unwrap().is_empty());
     }
 
@@ -447,12 +383,11 @@ mod tests {
     #[test]
     fn the_file_is_bounded_and_recovers_with_a_snapshot() {
         let (_folder, _, mut file) = new_file();
-        file.append(b"one");
+        file.append(b"one").unwrap();
         file.open_file.as_mut().unwrap().1 = FILE_BYTES_MAX - BATCH_HEAD_BYTES as u64 - 1;
-        file.append(b"22");
-        file.append(b"1");
-        assert_eq!((file.health.error_count(), file.health.is_complete()), (1, false));
-        file.replace(b"all");
-        assert!(file.health.is_complete() && batches(&file) == ["all"]);
+        assert!(file.append(b"22").is_err());
+        file.append(b"1").unwrap();
+        file.replace(b"all").unwrap();
+        assert_eq!(batches(&file), ["all"]);
     }
 }

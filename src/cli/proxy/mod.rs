@@ -203,7 +203,7 @@ fn acquire_sockets_and_state(
         connections = sockets.accept_waiting(args.connections as usize);
     }
     if let Some(file) = state_file {
-        proxy.persist_state_to(file);
+        proxy.persist_state_to(file).map_err(CliError::failed)?;
     }
     Ok((sockets, connections))
 }

@@ -131,14 +131,11 @@ struct ClientState {
 
 /// Persists a client's pending removals and related state, so that the next process can recover them after a crash.
 pub trait StateJournal: Send {
-    /// Adds a batch of records.
-    fn append(&mut self, records: &[u8]);
-
-    /// Replaces the journal's content with this batch of records, which is empty if there is no state to save.
-    fn replace(&mut self, records: &[u8]);
+    /// Makes a change to the journal. All requests wait meanwhile, so this has to give up after a short time.
+    fn write(&mut self, update: JournalUpdate);
 
     /// Whether all writes since the last snapshot have succeeded. If not, the client soon writes a new snapshot.
-    fn is_complete(&self) -> bool;
+    fn is_complete(&mut self) -> bool;
 
     /// Reads a monotonic clock that is shared with the next process.
     fn now_ms(&self) -> u64;
@@ -458,6 +455,14 @@ impl ClusterClient {
         guard.state.journal = journal;
     }
 
+    /// Writes a snapshot to the journal, if a write to it has failed since the last one.
+    pub fn repair_journal(&self) {
+        let mut guard = self.dispatch();
+        if guard.state.journal.as_mut().is_some_and(|journal| !journal.is_complete()) {
+            guard.set_journaling(true);
+        }
+    }
+
     fn ring(&self) -> Option<Ring> {
         self.dispatch().peers().ring().map(|known| known.ring().clone())
     }
@@ -516,10 +521,9 @@ impl Drop for DispatchGuard<'_> {
     #[inline]
     fn drop(&mut self) {
         let ClientState { dispatch, journal: Some(journal) } = &mut *self.state else { return };
-        match dispatch.take_journal_update(|| (self.client.now(), journal.now_ms())) {
-            Some(JournalUpdate::Append(records)) => journal.append(&records),
-            Some(JournalUpdate::Replace(records)) => journal.replace(&records),
-            None => {}
+        if let Some(update) = dispatch.take_journal_update(|| (self.client.now(), journal.now_ms()))
+        {
+            journal.write(update);
         }
     }
 }

@@ -58,17 +58,14 @@ impl ClusterClient {
             self.run_ticks(),
             self.keep_ring_up_to_date(),
             self.resolve_seeds(),
-            self.repair_journal()
+            self.keep_journal_complete()
         );
     }
 
-    async fn repair_journal(&self) {
+    async fn keep_journal_complete(&self) {
         loop {
             sleep(JOURNAL_REPAIR_PERIOD).await;
-            let mut guard = self.dispatch();
-            if guard.state.journal.as_ref().is_some_and(|journal| !journal.is_complete()) {
-                guard.set_journaling(true);
-            }
+            self.repair_journal();
         }
     }
 
