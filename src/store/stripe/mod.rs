@@ -674,7 +674,7 @@ impl Stripe {
                     Ordering::Greater => MergeOutcome::Outdated,
                     Ordering::Equal if !source.has_current_expiry => MergeOutcome::Outdated,
                     Ordering::Equal => {
-                        self.merge_metadata(shared, request, present, copied.expiry, body.recache)
+                        self.merge_metadata(shared, request, present, copied, source)
                     }
                 }
             }
@@ -707,8 +707,8 @@ impl Stripe {
             Some((present, body)) if present.old.meta.version < copied.version => {
                 self.apply_remote_touch(shared, request, &present, copied, &body)
             }
-            Some((present, body)) if source.has_current_expiry => {
-                Some(self.merge_metadata(shared, request, present, copied.expiry, body.recache))
+            Some((present, _)) if source.has_current_expiry => {
+                Some(self.merge_metadata(shared, request, present, copied, source))
             }
             Some(_) => Some(MergeOutcome::Outdated),
             None => None,
@@ -742,12 +742,16 @@ impl Stripe {
         shared: &StoreShared,
         request: StoreRequest<'_>,
         present: ExistingRecord,
-        expiry: Expiry,
-        recache: RecacheState,
+        copied: &ReplicatedItem<'_>,
+        source: CopySource,
     ) -> MergeOutcome {
+        let own = present.old.meta;
+        // The copy of a `touch` can overtake a transfer that has read the item before it, and must not be undone.
+        let is_overtaken = source.is_transfer && copied.expiry.is_before(own.expiry);
+        let expiry = if is_overtaken { own.expiry } else { copied.expiry };
         // `won` stays set until the next write, because an older copy may arrive after a newer one.
-        let won = present.old.meta.recache.won;
-        let recache = RecacheState { won: recache.won || won, ..recache };
+        let recache = copied.body.map_or_default(|body| body.recache);
+        let recache = RecacheState { won: recache.won || own.recache.won, ..recache };
         match self.update_metadata(shared, request, Some(present), expiry, recache) {
             Some(_) => MergeOutcome::Stored,
             None => MergeOutcome::NoSpace,

@@ -114,6 +114,25 @@ fn a_later_expiry_revives_a_locally_expired_item() {
     assert_eq!(left, Some(Expiry::after(3600, NOW)));
 }
 
+#[test]
+fn a_late_transfer_does_not_undo_a_touch() {
+    let cache = TestCache::new(64 << 20);
+    let key = HashedKey::new(SEED, Key::new(b"key").unwrap());
+    let transfer = CopySource { is_transfer: true, ..CopySource::CURRENT };
+    let merge = |seconds, source| {
+        let version = Version::end_of(NOW);
+        let recache = RecacheState::default();
+        let body = ReplicatedBody { flags: 0, cas: version.0, age_ms: 0, recache, value: b"value" };
+        let copied =
+            ReplicatedItem { version, expiry: Expiry::after(seconds, NOW), body: Some(body) };
+        cache.store.replica().merge_from(key, NOW, &copied, source);
+        cache.store.peek(key, NOW, |found| found.meta().expiry.left_s(NOW)).flatten()
+    };
+    assert_eq!(merge(3600, CopySource::CURRENT), Some(3600));
+    assert_eq!(merge(10, transfer), Some(3600));
+    assert_eq!(merge(7200, transfer), Some(7200));
+}
+
 /// An expiry changes without a new version, so two copies may differ in it for ever. If digests
 /// covered it, such copies would be compared and listed in vain.
 #[test]
