@@ -109,7 +109,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Connects to the first node that answers, and learns of the others.
+    /// Connects to the first node that answers, and learns of the others. If that is a cluster of one node, it first
+    /// asks the remaining nodes for a larger one.
     ///
     /// # Errors
     /// If no node answers in time, or the options are wrong.

@@ -310,7 +310,7 @@ impl ClusterClient {
             let (is_usable, is_connecting, lacks_ring) = {
                 let dispatch = self.dispatch();
                 let peers = dispatch.peers();
-                let is_connecting = peers.iter().any(|(_, peer)| peer.is_connecting());
+                let is_connecting = peers.is_connecting();
                 let lacks_ring = peers.ring().is_none() && peers.ring_seed().is_some();
                 (peers.usable().next().is_some(), is_connecting, lacks_ring)
             };

@@ -114,7 +114,12 @@ impl NodePeers {
     /// Whether a usable node has been silent for less than `ms`, or the client is still connecting to some node.
     pub(super) fn may_answer_within(&self, ms: u64) -> bool {
         self.usable().filter_map(NodePeer::connected).any(|open| open.silence_ms() < ms)
-            || self.by_number.iter().any(|(_, peer)| peer.is_connecting())
+            || self.is_connecting()
+    }
+
+    /// Whether the first attempt to reach some node is under way, or is about to begin after a lookup.
+    pub(super) fn is_connecting(&self) -> bool {
+        self.by_number.iter().any(|(_, peer)| peer.is_connecting()) || self.awaits_lookup()
     }
 
     /// The peer to ask for the ring, or to pass a command on to. It prefers responsive peers, and among them one that
@@ -140,7 +145,7 @@ impl NodePeers {
 
     /// Whether the choice of a cluster is waiting for the addresses behind a seed's name.
     pub(super) fn awaits_lookup(&self) -> bool {
-        self.has_unresolved_name && self.views().into_iter().any(|view| self.may_be_stray(view))
+        self.has_unresolved_name && self.views().into_iter().any(|view| self.needs_lookup(view))
     }
 
     /// The peer that has reported this view.
@@ -148,10 +153,19 @@ impl NodePeers {
         self.iter().map(|(_, peer)| peer).find(|peer| peer.view() == Some(view))
     }
 
-    /// Whether using this view would tie the client to a cluster of one node.
+    /// Whether this view has a single node, which may be a misconfigured member of a cluster that the client has yet to
+    /// find.
     fn may_be_stray(&self, view: &NodeView) -> bool {
+        self.ring_seed.is_none() && view.is_alone()
+    }
+
+    /// Whether the seeds' names have to be resolved before this view is used. A standalone node doesn't need that,
+    /// because it doesn't tie the client to a cluster.
+    fn needs_lookup(&self, view: &NodeView) -> bool {
         let has_seed = |peer: &NodePeer| peer.cluster.and_then(NodeCluster::seed).is_some();
-        self.ring_seed.is_none() && view.is_alone() && self.reporter_of(view).is_some_and(has_seed)
+        self.has_unresolved_name
+            && self.may_be_stray(view)
+            && self.reporter_of(view).is_some_and(has_seed)
     }
 
     /// Makes this the client's cluster, and stops using the nodes of any other.
@@ -227,8 +241,8 @@ impl NodePeers {
     /// A view of the best acceptable side, or `None` if there is none yet.
     ///
     /// The client doesn't move to a minority while it is still trying an address for the first time, for up to
-    /// `search_ms`, because a majority may turn up there. Before it adopts a cluster of one node, which may be a
-    /// misconfigured member of a larger one, it also tries the addresses behind the seeds' names.
+    /// `search_ms`, because a majority may turn up there. The same goes for a node that
+    /// [may be a stray](Self::may_be_stray).
     pub(super) fn best_side(
         &self,
         sides: &PartitionSides,
@@ -255,12 +269,8 @@ impl NodePeers {
             peer.is_connecting() && now < peer.connecting_since.after_ms(search_ms)
         };
         let is_settled = self.side.as_ref().is_some_and(|side| side.is_on_side_of(best));
-        let is_searching = self.by_number.iter().any(is_new);
-        let must_wait = if self.may_be_stray(best) {
-            is_searching || self.has_unresolved_name
-        } else {
-            is_searching && !best.has_majority && !is_settled
-        };
+        let is_doubtful = !is_settled && (!best.has_majority || self.may_be_stray(best));
+        let must_wait = is_doubtful && self.by_number.iter().any(is_new) || self.needs_lookup(best);
         (!must_wait).then(|| best.clone())
     }
 

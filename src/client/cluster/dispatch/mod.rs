@@ -545,6 +545,8 @@ impl Dispatch {
     /// Resets all links, because they are about to be reopened. Requests wait for the new links instead of failing
     /// fast.
     pub(super) fn reset_links(&mut self, now: Timestamp) {
+        // Forget all views first. Otherwise the end of one link could make the client settle for a node at another.
+        self.peers.iter_mut().for_each(|peer| peer.main_link_state = MainLinkState::Connecting);
         for peer in self.addresses().map(|(peer, _)| peer).collect::<Vec<_>>() {
             self.link_ended(peer, LinkKind::Main, now);
             self.peers.get_mut(peer).main_link_state = MainLinkState::Connecting;

@@ -874,12 +874,24 @@ fn a_cluster_of_one_is_not_adopted_before_the_name_that_led_to_it_is_resolved() 
     rig.greet_as(0, 5, LinkKind::Main);
     rig.tell_view(0, &[5]);
     assert!(rig.dispatch.peers().awaits_lookup());
+    let slot = rig.submit(SET);
 
     rig.dispatch.set_seeds(vec!["cache:1".into(), "node-1:1".into()], rig.now);
     rig.dispatch.set_has_unresolved_name(false, rig.now);
     assert!(rig.dispatch.admit_link(1, LinkKind::Main, NodeCluster::Seed(7)));
     rig.connect(1, &[0, 1, 2, 3, 4]);
-    assert_eq!(rig.dispatch.peers().ring_seed(), Some(7));
+    rig.pass(TICK_MS);
+    let set = rig.arrival();
+    rig.answer(set, Outcome::Stored);
+    assert_eq!((set.node, rig.result(slot)), (1, "Stored".to_owned()));
+}
+
+#[test]
+fn reopening_the_links_does_not_adopt_a_stray() {
+    let mut rig = Rig::after_stranger(&[5]);
+    (1..5).for_each(|node| rig.disconnect(node));
+    rig.dispatch.reset_links(rig.now);
+    assert_eq!(rig.dispatch.peers().ring_seed(), None);
 }
 
 #[test]
