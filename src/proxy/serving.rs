@@ -29,6 +29,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time allowed after the deadline for writing a batch's replies during shutdown.
 const SHUTDOWN_REPLY_GRACE: Duration = Duration::from_millis(100);
 
+/// How long a proxy that is stopping waits for the disk of its state file. No request is held up any more by then.
+const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The options of a proxy.
 #[derive(Clone, Debug)]
 pub struct ProxyConfig {
@@ -234,10 +237,8 @@ impl ServingProxy {
         // Saving fails the writes that are still in flight, so that their keys become pending removals and reach the
         // state file.
         _ = client.save();
-        client.repair_journal();
         let left = client.status().pending_removals;
-        let is_saved =
-            self.proxy.0.state_file_health.get().is_some_and(|health| health.is_complete());
+        let is_saved = self.complete_state_file();
         if left > 0 && is_saved {
             warn!(
                 "stopping with {left} failed sets, deletes or flushes in the state file. Their old values stay \
@@ -251,6 +252,17 @@ impl ServingProxy {
         }
         drop(self.keep_links_sender);
         self.clients.wait().map(|()| if is_saved { 0 } else { left })
+    }
+
+    /// Repairs the state file if a write has failed or timed out. Returns whether there is a complete file.
+    fn complete_state_file(&self) -> bool {
+        let Some(health) = self.proxy.0.state_file_health.get() else { return false };
+        let until = Instant::now() + FINAL_WRITE_TIMEOUT;
+        while !health.is_complete() && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(50));
+            self.proxy.0.client.repair_journal();
+        }
+        health.is_complete()
     }
 
     /// Answers the requests that are under way, and returns the connections without closing them.
